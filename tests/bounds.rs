@@ -7,17 +7,17 @@ use diesel::{
     sql_types::{BigInt, Unsigned},
 };
 use diesel_named_lock::{NamedLockConnection, NamedLockExt};
-use testkit::world::{SOON, connect, fresh, id};
+use testkit::common::{AMPLE_TIME, connect, id, unique_name};
 
 /// This function loads an unsigned number, which compiles only if the trait bound implies the MySQL backend.
 fn by_connection<C: NamedLockConnection>(conn: &mut C) -> QueryResult<u64> {
-    conn.with_named_lock(fresh("bounds"), SOON, |conn| {
+    conn.with_named_lock(unique_name("bounds"), AMPLE_TIME, |conn| {
         sql::<Unsigned<BigInt>>("SELECT CONNECTION_ID()").get_result(conn)
     })
 }
 
 fn by_extension<C: NamedLockExt>(conn: &mut C) -> QueryResult<u64> {
-    <C as NamedLockExt>::with_named_lock::<_, _, _>(conn, fresh("bounds"), SOON, by_connection)
+    <C as NamedLockExt>::with_named_lock::<_, _, _>(conn, unique_name("bounds"), AMPLE_TIME, by_connection)
 }
 
 #[expect(deprecated)]

@@ -3,7 +3,7 @@
 use std::{env, fs, os::unix::process::ExitStatusExt, process::Command, thread};
 
 use rustix::process::Signal;
-use testkit::world::PATIENCE;
+use testkit::common::PATIENCE;
 
 const NAME: &str = "a_test_that_hangs_is_killed_and_named";
 

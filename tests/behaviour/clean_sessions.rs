@@ -17,7 +17,7 @@ use diesel_named_lock::{
 };
 use log::Level;
 
-use testkit::{backend::DbConnection, logged::logged, world::*};
+use testkit::{backend::DbConnection, common::*, logged::logged};
 
 use testkit::round_trips::statement_counts;
 
@@ -30,7 +30,7 @@ fn clean_pool() -> Pool<CleanSessions<Manager>> {
 }
 
 fn clean_pool_of<M: ManageConnection>(manager: M) -> Pool<M> {
-    Pool::builder().max_size(1).test_on_check_out(false).connection_timeout(SOON).build(manager).expect("a pool")
+    Pool::builder().max_size(1).test_on_check_out(false).connection_timeout(AMPLE_TIME).build(manager).expect("a pool")
 }
 
 /// Returns `conn` to its pool, and collects the warnings that the check-in logs.
@@ -40,7 +40,7 @@ fn warnings_at_check_in(conn: CleanConnection) -> Vec<String> {
 }
 
 fn table(conn: &mut DbConnection) -> String {
-    let table = fresh("left");
+    let table = unique_name("left");
     sql_query(format!("CREATE TABLE {table} (a INT) ENGINE = InnoDB")).execute(conn).unwrap();
     table
 }
@@ -51,7 +51,7 @@ fn rows(conn: &mut DbConnection, table: &str) -> Option<i64> {
 
 #[test]
 fn check_in_releases_a_leaked_raw_lock_and_logs_a_warning() {
-    let (pool, name) = (clean_pool(), fresh("leaked"));
+    let (pool, name) = (clean_pool(), unique_name("leaked"));
     let mut conn = pool.get().unwrap();
     let own_id = id(&mut conn);
     get_lock(&mut conn, &name, 0);
@@ -69,7 +69,7 @@ fn check_in_releases_a_leaked_raw_lock_and_logs_a_warning() {
 /// This control test shows that an ordinary pool does not release a leaked lock by itself.
 #[test]
 fn without_clean_sessions_a_leaked_raw_lock_stays_held() {
-    let (pool, name) = (pool_of_one(), fresh("leaked_on"));
+    let (pool, name) = (pool_of_one(), unique_name("leaked_on"));
     let own_id = {
         let mut conn = pool.get().unwrap();
         get_lock(&mut conn, &name, 0);
@@ -80,7 +80,7 @@ fn without_clean_sessions_a_leaked_raw_lock_stays_held() {
 
 #[test]
 fn check_in_releases_several_locks_including_one_acquired_twice() {
-    let (pool, [one, two]) = (clean_pool(), [fresh("leaked_a"), fresh("leaked_b")]);
+    let (pool, [one, two]) = (clean_pool(), [unique_name("leaked_a"), unique_name("leaked_b")]);
     let mut conn = pool.get().unwrap();
     for name in [&one, &one, &two] {
         get_lock(&mut conn, name, 0);
@@ -119,9 +119,9 @@ fn check_in_also_ends_an_empty_transaction() {
 
 #[test]
 fn check_in_of_a_clean_session_logs_no_warning() {
-    let (pool, name) = (clean_pool(), fresh("clean"));
+    let (pool, name) = (clean_pool(), unique_name("clean"));
     let mut conn = pool.get().unwrap();
-    let outcome: Outcome<_> = conn.with_named_lock_transaction(&name, SOON, |_| Ok(()));
+    let outcome: Outcome<_> = conn.with_named_lock_transaction(&name, AMPLE_TIME, |_| Ok(()));
     outcome.unwrap();
     assert!(warnings_at_check_in(conn).is_empty());
 }
@@ -144,7 +144,7 @@ fn check_in_takes_one_round_trip_on_mariadb_and_two_on_mysql() {
 
 #[test]
 fn check_in_cleans_up_after_a_caught_panic() {
-    let (pool, name) = (clean_pool(), fresh("caught"));
+    let (pool, name) = (clean_pool(), unique_name("caught"));
     let mut conn = pool.get().unwrap();
     let unwound = catch_unwind(AssertUnwindSafe(|| {
         get_lock(&mut conn, &name, 0);
@@ -158,7 +158,7 @@ fn check_in_cleans_up_after_a_caught_panic() {
 
 #[test]
 fn a_connection_checked_in_during_a_panic_is_closed() {
-    let (pool, name) = (clean_pool(), fresh("panicking"));
+    let (pool, name) = (clean_pool(), unique_name("panicking"));
     let own_id = thread::scope(|scope| {
         let own_id = id(&mut pool.get().unwrap());
         let panicked = scope.spawn(|| {
@@ -188,7 +188,7 @@ fn a_killed_session_is_replaced() {
 /// The server refuses `ROLLBACK` in the middle of an XA transaction, so the cleanup fails.
 #[test]
 fn a_session_that_cannot_be_cleaned_is_closed() {
-    let (pool, name) = (clean_pool(), fresh("xa"));
+    let (pool, name) = (clean_pool(), unique_name("xa"));
     let mut conn = pool.get().unwrap();
     let own_id = id(&mut conn);
     get_lock(&mut conn, &name, 0);
@@ -209,7 +209,7 @@ impl Instrumentation for PanicsAlways {
 
 #[test]
 fn the_pool_replaces_a_connection_whose_hook_panics_at_check_in() {
-    let (pool, name) = (clean_pool(), fresh("hook"));
+    let (pool, name) = (clean_pool(), unique_name("hook"));
     let mut conn = pool.get().unwrap();
     let own_id = id(&mut conn);
     get_lock(&mut conn, &name, 0);
@@ -253,7 +253,7 @@ fn a_connection_checked_in_with_an_open_diesel_transaction_is_closed() {
 
 #[test]
 fn check_in_keeps_the_transaction_of_test_customizer_open() {
-    let (name, table) = (fresh("test_pool"), table(&mut connect()));
+    let (name, table) = (unique_name("test_pool"), table(&mut connect()));
     let customizer: Box<dyn CustomizeConnection<DbConnection, r2d2::Error>> = Box::new(TestCustomizer);
     let builder = Pool::builder().max_size(1).connection_customizer(customizer);
     let pool = builder.build(CleanSessions::new(Manager::new(server().url()))).unwrap();
@@ -269,15 +269,15 @@ fn check_in_keeps_the_transaction_of_test_customizer_open() {
 
 #[test]
 fn sections_and_hand_offs_work_on_clean_sessions() {
-    let (locks, name) = (NamedLockPool::new(clean_pool()), fresh("clean_pool"));
-    let lock = NamedLock::new(&*name).unwrap().timeout(SOON);
+    let (locks, name) = (NamedLockPool::new(clean_pool()), unique_name("clean_pool"));
+    let lock = NamedLock::new(&*name).unwrap().timeout(AMPLE_TIME);
     let section = || locks.run(&lock, |conn| Outcome::Ok(holder(&name) == Some(id(conn)))).unwrap();
     thread::scope(|scope| {
         let threads: Vec<_> = (0..8).map(|_| scope.spawn(section)).collect();
         assert!(threads.into_iter().all(|thread| thread.join().unwrap()));
     });
     let pool = locks.pool();
-    assert!(pool.get().unwrap().with_named_lock(&name, SOON, |conn| conn.still_holds(&*name)).unwrap());
+    assert!(pool.get().unwrap().with_named_lock(&name, AMPLE_TIME, |conn| conn.still_holds(&*name)).unwrap());
     assert_free(&name);
 }
 

@@ -8,7 +8,7 @@ use diesel_named_lock::pool::CleanSessions;
 use log::Level;
 use testkit::interrupting::InterruptingProxy;
 
-use testkit::{logged::logged, round_trips::session_status, world::*};
+use testkit::{common::*, logged::logged, round_trips::session_status};
 
 type CleanConnection = PooledConnection<CleanSessions<Manager>>;
 
@@ -23,7 +23,8 @@ fn interrupted_at_check_in(
 ) -> (Vec<String>, bool, i64) {
     let proxy = InterruptingProxy::to(server().tcp_url());
     let manager = CleanSessions::new(Manager::new(proxy.url()));
-    let pool = Pool::builder().max_size(1).test_on_check_out(false).connection_timeout(SOON).build(manager).unwrap();
+    let pool =
+        Pool::builder().max_size(1).test_on_check_out(false).connection_timeout(AMPLE_TIME).build(manager).unwrap();
     let mut conn = pool.get().unwrap();
     let own_id = id(&mut conn);
     use_connection(&mut conn);
@@ -62,7 +63,7 @@ fn an_interrupted_check_in_keeps_a_clean_session_without_a_rollback_or_warning()
 fn an_interrupted_check_in_still_cleans_up_after_raw_sql_and_logs_a_warning() {
     for_each_interruption(|times, sql| {
         let (warnings, kept, rollbacks) = interrupted_at_check_in(times, sql, |conn| {
-            get_lock(conn, &fresh("left"), 0);
+            get_lock(conn, &unique_name("left"), 0);
             conn.batch_execute("BEGIN").unwrap();
         });
         let [warning] = warnings.as_slice() else { panic!("`{sql}` interrupted {times} times: {warnings:?}") };

@@ -10,12 +10,12 @@ use diesel_named_lock::{NamedLockConnection, NamedLockError, NamedLockExt};
 
 use testkit::{
     backend::{Db, DbConnection},
-    world::*,
+    common::*,
 };
 
 /// Runs a section with a transaction inside, and returns whether the session of `conn` held the lock meanwhile.
 fn is_held_inside_section<C: NamedLockConnection<Db>>(conn: &mut C, name: &str) -> bool {
-    let outcome: Result<_, NamedLockError> = conn.with_named_lock(name, SOON, |conn| {
+    let outcome: Result<_, NamedLockError> = conn.with_named_lock(name, AMPLE_TIME, |conn| {
         let inside = conn.transaction(|conn| {
             sql_query("SELECT 1").execute(conn)?;
             Ok::<_, NamedLockError>(id(conn))
@@ -27,21 +27,21 @@ fn is_held_inside_section<C: NamedLockConnection<Db>>(conn: &mut C, name: &str) 
 
 #[test]
 fn a_section_works_on_a_plain_connection() {
-    let name = fresh("plain");
+    let name = unique_name("plain");
     assert!(is_held_inside_section(&mut connect(), &name));
     assert_free(&name);
 }
 
 #[test]
 fn a_section_works_on_a_pooled_connection() {
-    let (pool, name) = (pool_of_one(), fresh("pooled"));
+    let (pool, name) = (pool_of_one(), unique_name("pooled"));
     assert!(is_held_inside_section(&mut pool.get().unwrap(), &name));
     assert_free(&name);
 }
 
 #[test]
 fn a_section_works_on_a_dereferenced_pooled_connection() {
-    let (pool, name) = (pool_of_one(), fresh("deref"));
+    let (pool, name) = (pool_of_one(), unique_name("deref"));
     assert!(is_held_inside_section(&mut *pool.get().unwrap() as &mut DbConnection, &name));
     assert_free(&name);
 }
@@ -70,7 +70,7 @@ impl ManageConnection for CustomManager {
 
 #[test]
 fn a_section_works_on_a_connection_of_a_custom_manager() {
-    let name = fresh("own_manager");
+    let name = unique_name("own_manager");
     let manager = CustomManager(ConnectionManager::new(server().url()));
     let pool = Pool::builder().max_size(1).build(manager).unwrap();
     assert!(is_held_inside_section(&mut pool.get().unwrap(), &name));
@@ -79,7 +79,7 @@ fn a_section_works_on_a_connection_of_a_custom_manager() {
 
 #[test]
 fn a_section_works_on_a_pool_with_test_customizer() {
-    let name = fresh("test_pool");
+    let name = unique_name("test_pool");
     let pool = Pool::builder()
         .max_size(1)
         .connection_customizer(Box::new(TestCustomizer))
@@ -91,7 +91,7 @@ fn a_section_works_on_a_pool_with_test_customizer() {
 
 #[test]
 fn a_section_works_without_a_statement_cache() {
-    let name = fresh("uncached");
+    let name = unique_name("uncached");
     let mut conn = connect();
     conn.set_prepared_statement_cache_size(CacheSize::Disabled);
     assert!(is_held_inside_section(&mut conn, &name));
@@ -100,7 +100,7 @@ fn a_section_works_without_a_statement_cache() {
 
 #[test]
 fn a_section_works_over_tcp() {
-    let name = fresh("tcp");
+    let name = unique_name("tcp");
     assert!(is_held_inside_section(&mut DbConnection::establish(server().tcp_url()).unwrap(), &name));
     assert_free(&name);
 }

@@ -6,7 +6,7 @@ use diesel::{prelude::*, sql_query, sql_types::Text};
 use diesel_named_lock::{NamedLockError, NamedLockExt};
 
 use test_server::Server;
-use testkit::{backend::DbConnection, world::*};
+use testkit::{backend::DbConnection, common::*};
 
 #[derive(QueryableByName)]
 struct Counter {
@@ -53,9 +53,9 @@ fn assert_two_round_trips(increments: &BTreeMap<String, i64>) {
 
 #[test]
 fn a_section_on_a_warm_connection_takes_two_round_trips_and_no_prepare() {
-    let (mut conn, name) = (connect(), fresh("cost"));
+    let (mut conn, name) = (connect(), unique_name("cost"));
     let section = |conn: &mut DbConnection| {
-        conn.with_named_lock(&name, SOON, |_| Ok::<_, NamedLockError>(())).unwrap();
+        conn.with_named_lock(&name, AMPLE_TIME, |_| Ok::<_, NamedLockError>(())).unwrap();
     };
     section(&mut conn);
     assert_two_round_trips(&increments(&mut conn, section));
@@ -66,12 +66,12 @@ fn a_section_on_a_warm_connection_takes_two_round_trips_and_no_prepare() {
 fn different_names_and_timeouts_reuse_the_prepared_statements() {
     let mut conn = connect();
     let run = |conn: &mut DbConnection, timeout| {
-        let name = fresh("cost_shared");
+        let name = unique_name("cost_shared");
         conn.with_named_lock(&name, timeout, |_| Ok::<_, NamedLockError>(())).unwrap();
     };
     run(&mut conn, Duration::from_secs(1));
     run(&mut conn, Duration::from_millis(1));
-    for timeout in [Duration::ZERO, SOON, Duration::from_millis(2), Duration::from_millis(1500), Duration::MAX] {
+    for timeout in [Duration::ZERO, AMPLE_TIME, Duration::from_millis(2), Duration::from_millis(1500), Duration::MAX] {
         assert_two_round_trips(&increments(&mut conn, |conn| run(conn, timeout)));
     }
 }
@@ -84,25 +84,25 @@ fn different_names_and_timeouts_reuse_the_prepared_statements() {
 fn after_a_timeout_with_a_part_of_a_second_a_section_still_takes_two_round_trips() {
     let server = Server::start(server().product()).expect("a server");
     let connect = || DbConnection::establish(server.url()).expect("a connection");
-    let (mut conn, mut elsewhere, name) = (connect(), connect(), fresh("cost_after"));
+    let (mut conn, mut elsewhere, name) = (connect(), connect(), unique_name("cost_after"));
     let run = |conn: &mut DbConnection, name: &str| {
         conn.with_named_lock(name, Duration::from_millis(100), |_| Ok::<_, NamedLockError>(()))
     };
     assert_eq!(get_lock(&mut elsewhere, &name, 0), Some(1));
-    run(&mut conn, &fresh("cost_warm")).unwrap();
+    run(&mut conn, &unique_name("cost_warm")).unwrap();
     for _ in 0..2 {
         let timeout = run(&mut conn, &name);
         assert!(matches!(timeout, Err(NamedLockError::Timeout { .. })), "{timeout:?}");
-        assert_two_round_trips(&increments(&mut conn, |conn| run(conn, &fresh("cost_free")).unwrap()));
+        assert_two_round_trips(&increments(&mut conn, |conn| run(conn, &unique_name("cost_free")).unwrap()));
     }
 }
 
 /// Diesel's transaction takes six round trips even without a lock. The lock adds the other two.
 #[test]
 fn a_section_with_a_transaction_takes_eight_round_trips() {
-    let (mut conn, name) = (connect(), fresh("cost_transaction"));
+    let (mut conn, name) = (connect(), unique_name("cost_transaction"));
     let section = |conn: &mut DbConnection| {
-        conn.with_named_lock_transaction(&name, SOON, |_| Ok::<_, NamedLockError>(())).unwrap();
+        conn.with_named_lock_transaction(&name, AMPLE_TIME, |_| Ok::<_, NamedLockError>(())).unwrap();
     };
     section(&mut conn);
     let [alone, locked] = [
@@ -114,7 +114,7 @@ fn a_section_with_a_transaction_takes_eight_round_trips() {
 
 #[test]
 fn trying_a_busy_lock_takes_one_round_trip() {
-    let (mut conn, name) = (connect(), fresh("cost_try"));
+    let (mut conn, name) = (connect(), unique_name("cost_try"));
     let elsewhere = hold_elsewhere(&name);
     let try_it = |conn: &mut DbConnection| {
         let busy = conn.try_with_named_lock(&name, |_| Ok::<_, NamedLockError>(())).unwrap();

@@ -3,7 +3,7 @@
 
 use diesel::{connection::SimpleConnection, result::Error};
 use diesel_named_lock::{NamedLock, NamedLockError};
-use testkit::{database::database, refusals::refusals, world::*};
+use testkit::{common::*, database::database, statement_failures::statement_failures};
 
 #[test]
 fn a_transaction_is_committed_if_and_only_if_the_result_is_ok_or_lost() {
@@ -11,15 +11,15 @@ fn a_transaction_is_committed_if_and_only_if_the_result_is_ok_or_lost() {
     let mut observer = database.connect();
     observer.batch_execute("CREATE TABLE written (name VARCHAR(64)) ENGINE = InnoDB").unwrap();
     for (is_prepared, succeeds) in [(false, false), (false, true), (true, false), (true, true)] {
-        for refusal in refusals(&database.tcp_url()) {
-            let (name, mut conn) = (fresh("each"), refusal.connect());
+        for failure in statement_failures(&database.tcp_url()) {
+            let (name, mut conn) = (unique_name("each"), failure.connect());
             let lock = NamedLock::new(&name).unwrap();
             let lock = if is_prepared { lock.prepared_transaction() } else { lock };
             let result = lock.run_transaction(&mut conn, |conn| {
                 conn.batch_execute(&format!("INSERT INTO written VALUES ('{name}')"))?;
                 if succeeds { Ok(()) } else { Err(NamedLockError::from(Error::NotFound)) }
             });
-            refusal.finish(&mut conn);
+            failure.finish(&mut conn);
             assert_free_soon(&name);
             // If a transaction was left open, the connection's next user would commit it. Commit here as well, so
             // that the count below includes any row of such a transaction.

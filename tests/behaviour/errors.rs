@@ -6,7 +6,7 @@ use diesel::{prelude::*, result::Error as Diesel, sql_query};
 use diesel_named_lock::{NamedLockError, NamedLockExt, SessionInfo};
 use url::Url;
 
-use testkit::{backend::DbConnection, world::*};
+use testkit::{backend::DbConnection, common::*};
 
 fn timeout_error(conn: &mut DbConnection, name: &str) -> NamedLockError {
     let outcome: Result<(), NamedLockError> =
@@ -31,7 +31,7 @@ fn timeout_error_with_details(name: &str) -> NamedLockError {
 
 #[test]
 fn a_timeout_names_the_holder_with_user_host_and_database() {
-    let name = fresh("who");
+    let name = unique_name("who");
     let elsewhere = hold_elsewhere(&name);
     wait_until_idle(elsewhere.id);
     let error = timeout_error_with_details(&name);
@@ -53,7 +53,7 @@ fn a_timeout_names_the_holder_with_user_host_and_database() {
 /// MySQL's `information_schema.PROCESSLIST` can't be read while any session runs a statement with an emoji.
 #[test]
 fn a_timeout_names_the_holder_although_a_session_runs_a_statement_with_an_emoji() {
-    let name = fresh("emoji");
+    let name = unique_name("emoji");
     let elsewhere = hold_elsewhere(&name);
     let mut other = connect();
     let id = id(&mut other);
@@ -72,7 +72,7 @@ fn a_timeout_names_the_holder_although_a_session_runs_a_statement_with_an_emoji(
 
 #[test]
 fn a_timeout_reports_the_holders_current_statement() {
-    let name = fresh("runs");
+    let name = unique_name("runs");
     let mut elsewhere = hold_elsewhere(&name);
     let id = elsewhere.id;
     thread::scope(|scope| {
@@ -89,7 +89,7 @@ fn a_timeout_reports_the_holders_current_statement() {
 
 #[test]
 fn without_privileges_a_timeout_reports_only_the_holders_id() {
-    let (name, user) = (fresh("unseen"), format!("u{}", std::process::id()));
+    let (name, user) = (unique_name("unseen"), format!("u{}", std::process::id()));
     let elsewhere = hold_elsewhere(&name);
     let mut url = Url::parse(server().url()).unwrap();
     let mut admin = connect();
@@ -117,7 +117,7 @@ fn without_privileges_a_timeout_reports_only_the_holders_id() {
 fn errors_can_be_sent_to_other_threads_and_boxed() {
     fn assert_error<E: std::error::Error + Send + Sync + 'static>() {}
     assert_error::<NamedLockError>();
-    let name = fresh("boxed");
+    let name = unique_name("boxed");
     let _elsewhere = hold_elsewhere(&name);
     let outcome: Result<(), Box<dyn std::error::Error + Send + Sync>> =
         connect().with_named_lock(&name, Duration::ZERO, |_| Ok(()));
@@ -126,7 +126,7 @@ fn errors_can_be_sent_to_other_threads_and_boxed() {
 
 #[test]
 fn a_lock_error_is_wrapped_in_query_builder_error_for_a_query_result() {
-    let name = fresh("query_result");
+    let name = unique_name("query_result");
     let _elsewhere = hold_elsewhere(&name);
     let outcome: QueryResult<()> = connect().with_named_lock(&name, Duration::ZERO, |_| Ok(()));
     match outcome.unwrap_err() {
@@ -140,7 +140,7 @@ fn a_lock_error_is_wrapped_in_query_builder_error_for_a_query_result() {
 
 #[test]
 fn a_lock_error_survives_conversion_to_a_diesel_error_and_back() {
-    let name = fresh("travelled");
+    let name = unique_name("travelled");
     let _elsewhere = hold_elsewhere(&name);
     let busy = |conn: &mut DbConnection| -> QueryResult<()> { conn.with_named_lock(&name, Duration::ZERO, |_| Ok(())) };
     let outcome: Result<(), NamedLockError> = busy(&mut connect()).map_err(NamedLockError::from);
@@ -155,11 +155,11 @@ fn a_diesel_error_survives_conversion_to_a_lock_error_and_back() {
 
 #[test]
 fn the_servers_own_error_is_kept_as_the_source() {
-    let (mut conn, name) = (connect(), fresh("source"));
+    let (mut conn, name) = (connect(), unique_name("source"));
     let own_id = id(&mut conn);
     kill(own_id);
     wait_until("the killed session to be gone", || !is_alive(own_id));
-    let outcome: Result<(), NamedLockError> = conn.with_named_lock(&name, SOON, |_| Ok(()));
+    let outcome: Result<(), NamedLockError> = conn.with_named_lock(&name, AMPLE_TIME, |_| Ok(()));
     let error = outcome.unwrap_err();
     assert!(
         matches!(error.source().and_then(|source| source.downcast_ref()), Some(Diesel::DatabaseError(..))),
@@ -172,11 +172,11 @@ fn the_servers_own_error_is_kept_as_the_source() {
 fn a_timeout_is_transient_but_an_invalid_name_and_not_found_are_not() {
     let transient = |error: &NamedLockError| (error.is_timeout(), error.is_transient());
     let mut conn = connect();
-    let name = fresh("transient");
+    let name = unique_name("transient");
     let elsewhere = hold_elsewhere(&name);
     assert_eq!(transient(&timeout_error(&mut conn, &name)), (true, true));
     drop(elsewhere);
-    let invalid: Result<(), NamedLockError> = conn.with_named_lock("", SOON, |_| Ok(()));
+    let invalid: Result<(), NamedLockError> = conn.with_named_lock("", AMPLE_TIME, |_| Ok(()));
     assert_eq!(transient(&invalid.unwrap_err()), (false, false));
     assert_eq!(transient(&Diesel::NotFound.into()), (false, false));
 }

@@ -17,14 +17,14 @@ use diesel::{
     sql_types::{Integer, Text},
 };
 
-use testkit::{backend::DbConnection, world::*};
+use testkit::{backend::DbConnection, common::*};
 
 use crate::cost::counters;
 
 /// Because MySQL rounds timeouts, the acquire statement passes different timeouts to MySQL and MariaDB.
 #[test]
 fn only_mysql_rounds_a_timeout_below_half_a_second_down_to_zero() {
-    let name = fresh("rounding");
+    let name = unique_name("rounding");
     let _elsewhere = hold_elsewhere(&name);
     let query = format!("SELECT GET_LOCK('{name}', 0.45) AS number");
     let mut conn = connect();
@@ -50,7 +50,7 @@ fn only_mariadb_executes_a_mariadb_specific_comment() {
 /// Because MariaDB rejects a negative timeout, the crate implements "wait forever" with a large positive one.
 #[test]
 fn get_lock_with_a_negative_timeout_returns_null_on_mariadb() {
-    let name = fresh("negative");
+    let name = unique_name("negative");
     let expected = is_mysql().then_some(1);
     assert_eq!(number(&mut connect(), &format!("SELECT GET_LOCK('{name}', -1) AS number")), expected);
 }
@@ -59,7 +59,7 @@ fn get_lock_with_a_negative_timeout_returns_null_on_mariadb() {
 /// that differ only in case.
 #[test]
 fn lock_names_are_case_sensitive_on_mariadb_only() {
-    let name = fresh("case");
+    let name = unique_name("case");
     let _elsewhere = hold_elsewhere(&name);
     assert_eq!(get_lock(&mut connect(), &name.to_uppercase(), 0), Some(i64::from(!is_mysql())));
 }
@@ -67,7 +67,7 @@ fn lock_names_are_case_sensitive_on_mariadb_only() {
 #[test]
 fn accents_unicode_composition_and_trailing_spaces_distinguish_lock_names() {
     for (one, other) in [("ärger", "arger"), ("ärger", "a\u{308}rger"), ("anger", "anger ")] {
-        let head = fresh("apart");
+        let head = unique_name("apart");
         let _elsewhere = hold_elsewhere(&format!("{head}_{one}"));
         assert_eq!(get_lock(&mut connect(), &format!("{head}_{other}"), 0), Some(1), "{one:?} and {other:?}");
     }
@@ -77,7 +77,7 @@ fn accents_unicode_composition_and_trailing_spaces_distinguish_lock_names() {
 /// This crate always sends UTF-8, whatever the session's character set is.
 #[test]
 fn a_latin1_client_matches_a_lock_name_by_utf8_bytes_on_mariadb_and_by_latin1_bytes_on_mysql() {
-    let tail = fresh("latin1");
+    let tail = unique_name("latin1");
     let _elsewhere = hold_elsewhere(&format!("ä{tail}"));
     let mut client = connect();
     client.batch_execute("SET NAMES latin1").unwrap();
@@ -114,7 +114,7 @@ fn characters_with_the_same_lowercase_on_the_server_have_the_same_lowercase_in_r
 #[test]
 fn get_lock_folds_case_like_the_lower_function_on_mysql_only() {
     for (one, other) in [("ΟΔΟΣ", "οδοσ"), ("İ", "i"), ("Ä", "ä"), ("ς", "σ"), ("ß", "ss")] {
-        let (one, other) = (fresh(one), fresh(other));
+        let (one, other) = (unique_name(one), unique_name(other));
         let tail = one.split_once('_').unwrap().1;
         let other = format!("{}_{tail}", other.split_once('_').unwrap().0);
         let _elsewhere = hold_elsewhere(&one);
@@ -129,7 +129,7 @@ fn get_lock_folds_case_like_the_lower_function_on_mysql_only() {
 /// Because the server counts acquisitions, the crate checks after a release whether the session still holds the lock.
 #[test]
 fn a_lock_taken_twice_needs_two_releases() {
-    let (mut conn, name) = (connect(), fresh("twice"));
+    let (mut conn, name) = (connect(), unique_name("twice"));
     assert_eq!((get_lock(&mut conn, &name, 0), get_lock(&mut conn, &name, 0)), (Some(1), Some(1)));
     assert_eq!(release_lock(&mut conn, &name), Some(1));
     assert_eq!(holder(&name), Some(id(&mut conn)));
@@ -139,7 +139,7 @@ fn a_lock_taken_twice_needs_two_releases() {
 
 #[test]
 fn a_lock_survives_explicit_and_implicit_ends_of_a_transaction() {
-    let (mut conn, name, table) = (connect(), fresh("survives"), fresh("t"));
+    let (mut conn, name, table) = (connect(), unique_name("survives"), unique_name("t"));
     assert_eq!(get_lock(&mut conn, &name, 0), Some(1));
     let (create, drop) = (format!("CREATE TABLE {table} (a INT)"), format!("DROP TABLE {table}"));
     for statement in ["COMMIT", "ROLLBACK", "BEGIN", &create, &drop] {
@@ -153,7 +153,7 @@ fn a_lock_survives_explicit_and_implicit_ends_of_a_transaction() {
 
 #[test]
 fn a_session_that_ends_frees_its_locks() {
-    let name = fresh("ends");
+    let name = unique_name("ends");
     drop(hold_elsewhere(&name));
     assert_free_soon(&name);
 }
@@ -189,7 +189,7 @@ fn diesels_pool_does_not_notice_at_check_in_that_a_session_was_killed() {
 fn switching_diesels_statement_cache_off_and_on_empties_it() {
     let mut conn = connect();
     let prepared = |conn: &mut DbConnection| counters(conn)["Com_stmt_prepare"];
-    let run_cached_query = |conn: &mut DbConnection| run_cached_get_lock(conn, &fresh("cache")).unwrap();
+    let run_cached_query = |conn: &mut DbConnection| run_cached_get_lock(conn, &unique_name("cache")).unwrap();
     run_cached_query(&mut conn);
     let warm = prepared(&mut conn);
     run_cached_query(&mut conn);
@@ -215,7 +215,7 @@ fn diesel_reports_an_open_transaction_as_broken_but_not_a_test_transaction() {
 /// At check-in, Diesel and r2d2 notice neither a held lock nor a raw `BEGIN`, so a section has to clean up by itself.
 #[test]
 fn a_connection_keeps_its_locks_when_it_returns_to_the_pool() {
-    let (pool, name) = (pool_of_one(), fresh("leak"));
+    let (pool, name) = (pool_of_one(), unique_name("leak"));
     let mut conn = pool.get().unwrap();
     assert_eq!(get_lock(&mut conn, &name, 0), Some(1));
     sql_query("DO 0").execute(&mut conn).unwrap();
@@ -234,7 +234,7 @@ fn run_cached_get_lock(conn: &mut DbConnection, name: &str) -> QueryResult<Optio
 #[test]
 fn retrying_a_failed_cached_get_lock_hangs_with_libmariadb_only() {
     let with_libmariadb = fs::read_to_string("/proc/self/maps").unwrap().contains("libmariadb");
-    let (ours, theirs) = (fresh("hang_ours"), fresh("hang_theirs"));
+    let (ours, theirs) = (unique_name("hang_ours"), unique_name("hang_theirs"));
     let (mut one, mut other) = (connect(), connect());
     let (id_of_one, id_of_other) = (id(&mut one), id(&mut other));
     assert_eq!(run_cached_get_lock(&mut one, &ours).unwrap(), Some(1));
@@ -247,13 +247,13 @@ fn retrying_a_failed_cached_get_lock_hangs_with_libmariadb_only() {
                 let (retries, retried) = mpsc::channel();
                 victims.send((id, retried)).unwrap();
                 // The retry requests a free lock, so the server has no reason to make it wait.
-                let _ = retries.send(run_cached_get_lock(&mut conn, &fresh("hang_retry")));
+                let _ = retries.send(run_cached_get_lock(&mut conn, &unique_name("hang_retry")));
             }
         });
     }
-    let (id, retried) = victim.recv_timeout(SOON).expect("a deadlock has a victim");
+    let (id, retried) = victim.recv_timeout(AMPLE_TIME).expect("a deadlock has a victim");
     // If no hang is expected, allow plenty of time, because a response may be slow on a busy machine.
-    let limit = if with_libmariadb { Duration::from_secs(2) } else { SOON };
+    let limit = if with_libmariadb { Duration::from_secs(2) } else { AMPLE_TIME };
     let hangs = retried.recv_timeout(limit).is_err();
     // Killing the session unblocks the thread that hangs.
     let _ = connect().batch_execute(&format!("KILL {id}"));

@@ -25,10 +25,10 @@ use diesel::{
 use diesel_named_lock::{LockName, NamedLock, NamedLockError, NamedLockExt, permits::Permits, pool::NamedLockPool};
 use testkit::{
     backend::{Db, DbConnection},
+    common::*,
     database::{Database, database},
     failing::*,
     round_trips::{round_trips_of, statement_counts},
-    world::*,
 };
 
 type Pooled = PooledConnection<Manager>;
@@ -59,7 +59,7 @@ const OTHER_METHODS: [Method; 4] = [
 ];
 
 fn lock() -> NamedLock {
-    NamedLock::new(fresh("failed")).unwrap().timeout(PATIENCE)
+    NamedLock::new(unique_name("failed")).unwrap().timeout(PATIENCE)
 }
 
 fn handle_failure(conn: &mut Pooled) -> QueryResult<f64> {
@@ -68,7 +68,7 @@ fn handle_failure(conn: &mut Pooled) -> QueryResult<f64> {
 }
 
 fn fail_without_sql_error(conn: &mut Pooled) -> QueryResult<f64> {
-    same_query(conn).and(Err(NotFound))
+    succeeding_query(conn).and(Err(NotFound))
 }
 
 /// Runs `fail` in a section with each of the `methods`, and checks the result with `is_expected`. Then asserts that the
@@ -79,8 +79,8 @@ fn assert_cache_is_cleared(methods: &'static [Method], fail: Query, is_expected:
         let session = id(&mut pool.get().unwrap());
         for method in methods {
             assert!(is_expected(method(&lock, &pool, fail)));
-            assert_eq!(same_query(&mut pool.get().unwrap()), Ok(1.0));
-            assert_eq!(method(&lock, &pool, same_query), Ok(1.0));
+            assert_eq!(succeeding_query(&mut pool.get().unwrap()), Ok(1.0));
+            assert_eq!(method(&lock, &pool, succeeding_query), Ok(1.0));
         }
         assert_eq!(id(&mut pool.get().unwrap()), session);
     });
@@ -108,7 +108,7 @@ fn the_next_section_clears_the_cache_after_a_failure_and_a_caught_panic() {
         let panics =
             || lock.run(&mut conn, |conn| failing_query(conn).map_err(|_| -> NamedLockError { panic_on_purpose() }));
         assert!(catch_unwind(AssertUnwindSafe(panics)).is_err());
-        assert_eq!(lock.run(&mut conn, same_query), Ok(1.0));
+        assert_eq!(lock.run(&mut conn, succeeding_query), Ok(1.0));
     });
 }
 
@@ -116,10 +116,10 @@ fn the_next_section_clears_the_cache_after_a_failure_and_a_caught_panic() {
 fn the_next_section_clears_the_cache_after_a_failure_between_two_sections() {
     assert_no_hang(|| {
         let (lock, pool) = (lock(), pool_of_one());
-        assert_eq!(lock.run(&mut pool.get().unwrap(), same_query), Ok(1.0));
+        assert_eq!(lock.run(&mut pool.get().unwrap(), succeeding_query), Ok(1.0));
         for method in FALLIBLE_METHODS.iter().chain(&OTHER_METHODS) {
             assert!(failing_query(&mut pool.get().unwrap()).is_err());
-            assert_eq!(method(&lock, &pool, same_query), Ok(1.0));
+            assert_eq!(method(&lock, &pool, succeeding_query), Ok(1.0));
         }
     });
 }
@@ -129,19 +129,19 @@ fn the_next_section_clears_the_cache_after_a_failure_between_two_sections() {
 #[test]
 fn a_timeout_of_an_inner_section_leaves_no_failed_statement_in_the_cache() {
     assert_no_hang(|| {
-        let (mut conn, busy) = (connect(), fresh("busy"));
+        let (mut conn, busy) = (connect(), unique_name("busy"));
         let _elsewhere = hold_elsewhere(&busy);
         let section = lock().section(&mut conn, |conn| {
             assert!(failing_query(conn).is_err());
             conn.with_named_lock(&busy, Duration::from_millis(200), |_| Ok::<_, NamedLockError>(()))
         });
         assert!(matches!(section.unwrap().value, Err(NamedLockError::Timeout { .. })));
-        assert_eq!(same_query(&mut conn), Ok(1.0));
+        assert_eq!(succeeding_query(&mut conn), Ok(1.0));
     });
 }
 
 fn retry(conn: &mut DbConnection) -> QueryResult<f64> {
-    failing_query(conn).or_else(|_| same_query(conn))
+    failing_query(conn).or_else(|_| succeeding_query(conn))
 }
 
 #[test]
@@ -231,10 +231,10 @@ fn a_failed_transaction_of_a_guard_can_be_retried() {
     assert_no_hang(|| {
         let mut guard = lock().acquire(connect()).unwrap();
         assert!(guard.transaction(failing_query).is_err());
-        assert_eq!(guard.transaction(same_query), Ok(1.0));
+        assert_eq!(guard.transaction(succeeding_query), Ok(1.0));
         let mut guard = NamedLockPool::new(pool_of_one()).acquire(&lock()).unwrap();
         assert!(guard.transaction(failing_query).is_err());
-        assert_eq!(guard.transaction(same_query), Ok(1.0));
+        assert_eq!(guard.transaction(succeeding_query), Ok(1.0));
     });
 }
 
@@ -260,7 +260,8 @@ fn hand_off_between(is_grouped: bool, queries: &[Query]) -> (Vec<QueryResult<f64
 fn the_cache_is_cleared_before_a_hand_off() {
     assert_no_hang(|| {
         for is_grouped in [false, true] {
-            let (results, _) = hand_off_between(is_grouped, &[failing_query, same_query, handle_failure, same_query]);
+            let (results, _) =
+                hand_off_between(is_grouped, &[failing_query, succeeding_query, handle_failure, succeeding_query]);
             assert!(matches!(results[..], [Err(DatabaseError(..)), Ok(1.0), Ok(0.0), Ok(1.0)]), "{results:?}");
         }
     });
@@ -268,9 +269,9 @@ fn the_cache_is_cleared_before_a_hand_off() {
 
 #[test]
 fn an_error_without_a_failed_statement_keeps_the_cache_at_a_hand_off() {
-    let (results, prepared) = hand_off_between(false, &[fail_without_sql_error, same_query]);
+    let (results, prepared) = hand_off_between(false, &[fail_without_sql_error, succeeding_query]);
     assert_eq!(results, [Err(NotFound), Ok(1.0)]);
-    assert_eq!(prepared, hand_off_between(false, &[same_query, same_query]).1);
+    assert_eq!(prepared, hand_off_between(false, &[succeeding_query, succeeding_query]).1);
 }
 
 /// Returns how many statements are executed and prepared during `work`, including those that read the counters. `pool`
@@ -289,7 +290,7 @@ fn an_error_without_a_failed_statement_costs_no_round_trip() {
     // change the counts.
     let (lock, pool) = (lock().wait_forever(), pool_of_one());
     for (index, method) in FALLIBLE_METHODS.iter().chain(&OTHER_METHODS).enumerate() {
-        let succeed = || assert_eq!(method(&lock, &pool, same_query), Ok(1.0));
+        let succeed = || assert_eq!(method(&lock, &pool, succeeding_query), Ok(1.0));
         let fail = || assert_eq!(method(&lock, &pool, fail_without_sql_error), Err(NotFound));
         succeed();
         let (executed, prepared) = round_trips_on(&pool, succeed);
@@ -304,7 +305,7 @@ fn an_error_without_a_failed_statement_costs_no_round_trip() {
 #[test]
 fn a_failed_statement_adds_three_round_trips_and_clears_the_cache() {
     let (mut conn, lock) = (connect(), lock());
-    let succeed = |conn: &mut DbConnection| assert_eq!(lock.run(conn, same_query), Ok(1.0));
+    let succeed = |conn: &mut DbConnection| assert_eq!(lock.run(conn, succeeding_query), Ok(1.0));
     let fail = |conn: &mut DbConnection| assert!(lock.run(conn, failing_query).is_err());
     let uncached = round_trips_of(&mut conn, succeed);
     assert_eq!(round_trips_of(&mut conn, fail), (3 + 2, 1));
@@ -320,7 +321,7 @@ fn a_failed_statement_adds_three_round_trips_and_clears_the_cache() {
 #[test]
 fn a_refused_section_sends_nothing_even_after_a_failed_statement() {
     let (mut conn, lock) = (connect(), lock());
-    assert_eq!(lock.run(&mut conn, same_query), Ok(1.0));
+    assert_eq!(lock.run(&mut conn, succeeding_query), Ok(1.0));
     begin(&mut conn).unwrap();
     assert!(failing_query(&mut conn).is_err());
     let refuse = |conn: &mut DbConnection| {
@@ -347,13 +348,13 @@ fn an_application_hook_is_kept_and_makes_every_error_clear_the_cache() {
     assert_no_hang(|| {
         let (lock, mut before, mut after) = (lock(), connect(), connect());
         before.set_instrumentation(application_hook);
-        assert_eq!(lock.run(&mut after, same_query), Ok(1.0));
+        assert_eq!(lock.run(&mut after, succeeding_query), Ok(1.0));
         after.set_instrumentation(application_hook);
         WANTS_DEFAULT_HOOK.set(true);
         for mut conn in [before, after, connect()] {
             assert!(lock.run(&mut conn, failing_query).is_err());
             assert_eq!(SEEN_FAILURES.take(), 1);
-            assert_eq!(lock.run(&mut conn, same_query), Ok(1.0));
+            assert_eq!(lock.run(&mut conn, succeeding_query), Ok(1.0));
             let fail = |conn: &mut DbConnection| assert_eq!(lock.run(conn, |_| Err::<(), _>(NotFound)), Err(NotFound));
             assert_eq!(round_trips_of(&mut conn, fail), (2 + 2, 1));
         }
@@ -397,7 +398,7 @@ fn a_default_pool_stays_usable_through_200_row_deadlocks_and_row_lock_timeouts()
 /// Provokes ten row deadlocks and ten row lock timeouts inside sections, and checks that the next section works after
 /// each one. Every caller gets its own lock name, and uses only the 20 members whose ids start at `first`.
 fn provoke_20_conflicts(database: &Database, pool: &Pool<Manager>, first: i32) {
-    let (name, mut rival) = (LockName::new(fresh("members")).unwrap(), database.connect());
+    let (name, mut rival) = (LockName::new(unique_name("members")).unwrap(), database.connect());
     let [ours, theirs] = [first, first + 1].map(|id| format!("{id}@example.org"));
     for is_deadlock in [true, false].repeat(10) {
         // In a deadlock, the server rolls back the transaction that has changed fewer rows. The rival changes ten rows,
@@ -408,7 +409,7 @@ fn provoke_20_conflicts(database: &Database, pool: &Pool<Manager>, first: i32) {
         }
         lock_member(&mut rival, &theirs).unwrap();
         let failed = thread::scope(|scope| {
-            pool.get().unwrap().with_named_lock_transaction(&name, SOON, |conn| {
+            pool.get().unwrap().with_named_lock_transaction(&name, AMPLE_TIME, |conn| {
                 let seconds = if is_deadlock { PATIENCE.as_secs() } else { 1 };
                 conn.batch_execute(&format!("SET innodb_lock_wait_timeout = {seconds}"))?;
                 lock_member(conn, &ours)?;
@@ -424,7 +425,7 @@ fn provoke_20_conflicts(database: &Database, pool: &Pool<Manager>, first: i32) {
             "{cause:?}"
         );
         rival.batch_execute("ROLLBACK").unwrap();
-        let next = pool.get().unwrap().with_named_lock(&name, SOON, |conn| lock_member(conn, &theirs));
+        let next = pool.get().unwrap().with_named_lock(&name, AMPLE_TIME, |conn| lock_member(conn, &theirs));
         assert_eq!(next, Ok(vec![first + 1]));
     }
 }

@@ -17,12 +17,12 @@ use diesel::{
 use diesel_named_lock::{ConnectionId, GuardError, LockName, NamedLock, NamedLockError, NamedLockExt, NamedLockGuard};
 use log::Level;
 
-use testkit::{backend::Db, backend::DbConnection, logged::logged, world::*};
+use testkit::{backend::Db, backend::DbConnection, common::*, logged::logged};
 
 use testkit::round_trips::statement_counts;
 
 fn lock(name: &str) -> NamedLock {
-    NamedLock::new(name).unwrap().timeout(SOON)
+    NamedLock::new(name).unwrap().timeout(AMPLE_TIME)
 }
 
 fn own_id(guard: &NamedLockGuard<impl diesel_named_lock::NamedLockConnection<Db>>) -> u64 {
@@ -31,7 +31,7 @@ fn own_id(guard: &NamedLockGuard<impl diesel_named_lock::NamedLockConnection<Db>
 
 #[test]
 fn a_guard_holds_its_lock_until_it_is_released_and_gives_the_connection_back() {
-    let (mut conn, name) = (connect(), fresh("guard"));
+    let (mut conn, name) = (connect(), unique_name("guard"));
     let own_id = id(&mut conn);
     let mut guard = lock(&name).acquire(conn).unwrap();
     assert_eq!(holder(&name), Some(own_id));
@@ -46,7 +46,7 @@ fn a_guard_holds_its_lock_until_it_is_released_and_gives_the_connection_back() {
 
 #[test]
 fn a_guard_takes_two_round_trips_on_a_warm_connection() {
-    let name = fresh("guard_cost");
+    let name = unique_name("guard_cost");
     let cycle = |conn: DbConnection| lock(&name).acquire(conn).unwrap().release().unwrap();
     let mut conn = cycle(connect());
     let baseline = [statement_counts(&mut conn), statement_counts(&mut conn)];
@@ -58,7 +58,7 @@ fn a_guard_takes_two_round_trips_on_a_warm_connection() {
 
 #[test]
 fn a_lock_is_free_and_the_connection_healthy_after_its_guard_was_dropped() {
-    let (pool, name) = (pool_of_one(), fresh("guard_drop"));
+    let (pool, name) = (pool_of_one(), unique_name("guard_drop"));
     let guard = lock(&name).acquire(pool.get().unwrap()).unwrap();
     assert_eq!(holder(&name), Some(own_id(&guard)));
     drop(guard);
@@ -68,7 +68,7 @@ fn a_lock_is_free_and_the_connection_healthy_after_its_guard_was_dropped() {
 
 #[test]
 fn a_lock_is_free_after_a_panic_that_drops_its_guard() {
-    let (pool, name) = (pool_of_one(), fresh("guard_panic"));
+    let (pool, name) = (pool_of_one(), unique_name("guard_panic"));
     let unwound = catch_unwind(AssertUnwindSafe(|| {
         let mut guard = lock(&name).acquire(pool.get().unwrap()).unwrap();
         begin(&mut *guard).unwrap();
@@ -81,7 +81,7 @@ fn a_lock_is_free_after_a_panic_that_drops_its_guard() {
 
 #[test]
 fn a_guard_dropped_on_another_thread_releases_its_lock() {
-    let (pool, name) = (pool_of_one(), fresh("guard_thread"));
+    let (pool, name) = (pool_of_one(), unique_name("guard_thread"));
     let guard = lock(&name).acquire(pool.get().unwrap()).unwrap();
     thread::spawn(move || assert!(guard.names().len() == 1)).join().unwrap();
     assert_free(&name);
@@ -90,8 +90,8 @@ fn a_guard_dropped_on_another_thread_releases_its_lock() {
 
 #[test]
 fn a_forgotten_guard_keeps_its_lock_and_never_returns_its_connection_to_the_pool() {
-    let pool = Pool::builder().max_size(2).min_idle(Some(0)).connection_timeout(SOON);
-    let (pool, name) = (pool.build(Manager::new(server().url())).unwrap(), fresh("guard_forgotten"));
+    let pool = Pool::builder().max_size(2).min_idle(Some(0)).connection_timeout(AMPLE_TIME);
+    let (pool, name) = (pool.build(Manager::new(server().url())).unwrap(), unique_name("guard_forgotten"));
     let guard = lock(&name).acquire(pool.get().unwrap()).unwrap();
     let own_id = own_id(&guard);
     mem::forget(guard);
@@ -105,7 +105,7 @@ fn a_forgotten_guard_keeps_its_lock_and_never_returns_its_connection_to_the_pool
 
 #[test]
 fn a_timeout_returns_the_connection_and_names_the_holder() {
-    let (mut conn, name) = (connect(), fresh("guard_busy"));
+    let (mut conn, name) = (connect(), unique_name("guard_busy"));
     let (elsewhere, own_id) = (hold_elsewhere(&name), id(&mut conn));
     let GuardError { mut conn, error } = lock(&name).no_wait().acquire(conn).unwrap_err();
     let NamedLockError::Timeout { holder: Some(found), .. } = &error else { panic!("{error:?}") };
@@ -118,12 +118,13 @@ fn a_timeout_returns_the_connection_and_names_the_holder() {
 
 #[test]
 fn a_guard_can_be_used_and_released_on_other_threads() {
-    let (name, other_name) = (fresh("guard_moved"), fresh("guard_still"));
+    let (name, other_name) = (unique_name("guard_moved"), unique_name("guard_still"));
     let guard = lock(&name).acquire(connect()).unwrap();
     let session = own_id(&guard);
     let moved = thread::spawn(move || {
         let mut guard = guard;
-        let held = guard.with_named_lock(&other_name, SOON, |_| Ok::<_, NamedLockError>(holder(&other_name))).unwrap();
+        let held =
+            guard.with_named_lock(&other_name, AMPLE_TIME, |_| Ok::<_, NamedLockError>(holder(&other_name))).unwrap();
         (guard.still_holds().unwrap(), held, guard)
     });
     let (still_holds, held, guard) = moved.join().unwrap();
@@ -135,7 +136,7 @@ fn a_guard_can_be_used_and_released_on_other_threads() {
 
 #[test]
 fn an_open_transaction_is_rolled_back_and_reported_by_the_release() {
-    let (name, table) = (fresh("guard_open"), fresh("guard_open"));
+    let (name, table) = (unique_name("guard_open"), unique_name("guard_open"));
     connect().batch_execute(&format!("CREATE TABLE {table} (a INT) ENGINE = InnoDB")).unwrap();
     let mut guard = lock(&name).acquire(connect()).unwrap();
     begin(&mut *guard).unwrap();
@@ -148,7 +149,7 @@ fn an_open_transaction_is_rolled_back_and_reported_by_the_release() {
 
 #[test]
 fn the_error_of_a_dropped_guard_is_logged_at_warn() {
-    let (conn, name) = (connect(), fresh("guard_warn"));
+    let (conn, name) = (connect(), unique_name("guard_warn"));
     let mut guard = lock(&name).acquire(conn).unwrap();
     release_lock(&mut *guard, &name);
     let entries = logged(|| drop(guard));
@@ -160,7 +161,7 @@ fn the_error_of_a_dropped_guard_is_logged_at_warn() {
 
 #[test]
 fn a_guard_reports_a_killed_session_and_the_pool_replaces_the_connection() {
-    let (pool, name) = (pool_of_one(), fresh("guard_killed"));
+    let (pool, name) = (pool_of_one(), unique_name("guard_killed"));
     let mut guard = lock(&name).acquire(pool.get().unwrap()).unwrap();
     let own_id = own_id(&guard);
     kill(own_id);
@@ -176,7 +177,7 @@ fn a_guard_reports_a_killed_session_and_the_pool_replaces_the_connection() {
 
 #[test]
 fn a_guard_reports_a_lock_released_by_raw_sql_as_lost() {
-    let name = fresh("guard_by_hand");
+    let name = unique_name("guard_by_hand");
     let mut guard = lock(&name).acquire(connect()).unwrap();
     release_lock(&mut *guard, &name);
     assert!(!guard.still_holds().unwrap());
@@ -186,7 +187,7 @@ fn a_guard_reports_a_lock_released_by_raw_sql_as_lost() {
 
 #[test]
 fn a_guard_whose_connection_was_swapped_kills_the_session_that_holds_the_lock() {
-    let (name, mut other) = (fresh("guard_swapped"), connect());
+    let (name, mut other) = (unique_name("guard_swapped"), connect());
     let mut guard = lock(&name).acquire(connect()).unwrap();
     mem::swap(&mut *guard, &mut other);
     assert!(!guard.still_holds().unwrap());
@@ -197,13 +198,13 @@ fn a_guard_whose_connection_was_swapped_kills_the_session_that_holds_the_lock() 
 
 #[test]
 fn a_guards_connection_allows_sections_on_other_locks_but_not_on_the_guarded_lock() {
-    let (name, other) = (fresh("guard_outer"), fresh("guard_inner"));
+    let (name, other) = (unique_name("guard_outer"), unique_name("guard_inner"));
     let mut guard = lock(&name).acquire(connect()).unwrap();
     let own_id = own_id(&guard);
-    let both = guard.with_named_lock(&other, SOON, |_| Ok::<_, NamedLockError>((holder(&name), holder(&other))));
+    let both = guard.with_named_lock(&other, AMPLE_TIME, |_| Ok::<_, NamedLockError>((holder(&name), holder(&other))));
     assert_eq!(both.unwrap(), (Some(own_id), Some(own_id)));
     assert_free(&other);
-    let again = guard.with_named_lock(&name, SOON, |_| Ok::<_, NamedLockError>(()));
+    let again = guard.with_named_lock(&name, AMPLE_TIME, |_| Ok::<_, NamedLockError>(()));
     assert!(matches!(again, Err(NamedLockError::AlreadyHeld { .. })), "{again:?}");
     guard.release().expect("the guard's lock was not touched");
     assert_free(&name);
@@ -211,7 +212,7 @@ fn a_guards_connection_allows_sections_on_other_locks_but_not_on_the_guarded_loc
 
 #[test]
 fn acquiring_an_already_held_lock_fails_unless_reentrant_and_leaves_it_held() {
-    let name = fresh("guard_already");
+    let name = unique_name("guard_already");
     let mut conn = connect();
     assert_eq!(get_lock(&mut conn, &name, 0), Some(1));
     let GuardError { mut conn, error } = lock(&name).acquire(conn).unwrap_err();
@@ -224,7 +225,7 @@ fn acquiring_an_already_held_lock_fails_unless_reentrant_and_leaves_it_held() {
 
 #[test]
 fn one_guard_holds_several_locks() {
-    let names = [fresh("guard_a"), fresh("guard_b"), fresh("guard_c")];
+    let names = [unique_name("guard_a"), unique_name("guard_b"), unique_name("guard_c")];
     let lock = NamedLock::all_of(names.iter().map(|name| &**name)).unwrap();
     let mut guard = lock.acquire(connect()).unwrap();
     let own_id = own_id(&guard);
@@ -240,7 +241,7 @@ fn one_guard_holds_several_locks() {
 
 #[test]
 fn acquire_returns_the_connection_after_an_invalid_idle_limit_an_open_transaction_or_a_kill() {
-    let (mut conn, name) = (connect(), fresh("guard_refused"));
+    let (mut conn, name) = (connect(), unique_name("guard_refused"));
     let own_id = id(&mut conn);
 
     let GuardError { mut conn, error } = lock(&name).idle_limit(Duration::ZERO).acquire(conn).unwrap_err();
@@ -263,7 +264,7 @@ fn acquire_returns_the_connection_after_an_invalid_idle_limit_an_open_transactio
 
 #[test]
 fn an_idle_limit_applies_only_until_the_guard_is_released() {
-    let (mut conn, name) = (connect(), fresh("guard_idle_limit"));
+    let (mut conn, name) = (connect(), unique_name("guard_idle_limit"));
     let timeout = "SELECT @@wait_timeout AS number";
     let before = number(&mut conn, timeout);
     let mut guard = lock(&name).idle_limit(NEVER).acquire(conn).unwrap();
@@ -274,7 +275,7 @@ fn an_idle_limit_applies_only_until_the_guard_is_released() {
 
 #[test]
 fn a_guards_transaction_is_committed_or_rolled_back() {
-    let (name, table) = (fresh("guard_tx"), fresh("guard_tx"));
+    let (name, table) = (unique_name("guard_tx"), unique_name("guard_tx"));
     connect().batch_execute(&format!("CREATE TABLE {table} (a INT) ENGINE = InnoDB")).unwrap();
     let mut guard = lock(&name).acquire(connect()).unwrap();
     let insert = |conn: &mut DbConnection| sql_query(format!("INSERT INTO {table} VALUES (1)")).execute(conn);
@@ -298,7 +299,7 @@ impl Instrumentation for PanicsOnStatement {
 
 #[test]
 fn a_hook_panic_in_a_guards_drop_during_unwinding_does_not_abort() {
-    let name = fresh("guard_hook");
+    let name = unique_name("guard_hook");
     let unwound = catch_unwind(AssertUnwindSafe(|| {
         let mut guard = lock(&name).acquire(connect()).unwrap();
         guard.set_instrumentation(PanicsOnStatement);
@@ -310,7 +311,7 @@ fn a_hook_panic_in_a_guards_drop_during_unwinding_does_not_abort() {
 
 #[test]
 fn a_hook_that_panics_when_the_guard_is_dropped_leaves_no_lock() {
-    let name = fresh("guard_hook_drop");
+    let name = unique_name("guard_hook_drop");
     let mut guard = lock(&name).acquire(connect()).unwrap();
     guard.set_instrumentation(PanicsOnStatement);
     let unwound = catch_unwind(AssertUnwindSafe(|| drop(guard)));
@@ -323,7 +324,7 @@ fn guard_error_displays_as_and_converts_into_its_inner_error() {
     fn acquire(name: &str) -> Result<NamedLockGuard<DbConnection>, NamedLockError> {
         Ok(lock(name).no_wait().acquire(connect())?)
     }
-    let name = fresh("guard_QUESTION_MARK");
+    let name = unique_name("guard_QUESTION_MARK");
     let _elsewhere = hold_elsewhere(&name);
     assert!(acquire(&name).unwrap_err().is_timeout());
     let failed = lock(&name).no_wait().acquire(connect()).unwrap_err();
@@ -334,7 +335,7 @@ fn guard_error_displays_as_and_converts_into_its_inner_error() {
 #[test]
 fn a_guard_is_send_and_its_debug_output_shows_the_name_and_connection_id() {
     fn assert_send(_: &(impl Send + 'static)) {}
-    let (pool, name) = (pool_of_one(), fresh("guard_shows"));
+    let (pool, name) = (pool_of_one(), unique_name("guard_shows"));
     let guard: NamedLockGuard<PooledConnection<Manager>> = lock(&name).acquire(pool.get().unwrap()).unwrap();
     assert_send(&guard);
     let shown = format!("{guard:?}");

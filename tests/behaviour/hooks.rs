@@ -15,7 +15,7 @@ use diesel::{
 };
 use diesel_named_lock::{NamedLockError, NamedLockExt};
 
-use testkit::{backend::DbConnection, world::*};
+use testkit::{backend::DbConnection, common::*};
 
 /// A hook that panics when statement number `countdown` finishes. If `persistent` is set, it also panics after every
 /// later statement.
@@ -40,7 +40,7 @@ fn section_with_panicking_hook(conn: &mut DbConnection, name: &str, countdown: i
     let countdown = Arc::new(AtomicI32::new(countdown));
     conn.set_instrumentation(PanickingHook { countdown, persistent });
     let unwound = catch_unwind(AssertUnwindSafe(|| {
-        let outcome: Result<(), NamedLockError> = conn.with_named_lock(name, SOON, |_| Ok(()));
+        let outcome: Result<(), NamedLockError> = conn.with_named_lock(name, AMPLE_TIME, |_| Ok(()));
         outcome
     }));
     unwound.is_err()
@@ -49,7 +49,7 @@ fn section_with_panicking_hook(conn: &mut DbConnection, name: &str, countdown: i
 #[test]
 fn the_lock_is_free_after_a_hook_panics_at_the_acquire_or_the_release() {
     for countdown in [1, 2] {
-        let (pool, name) = (pool_of_one(), fresh("hook"));
+        let (pool, name) = (pool_of_one(), unique_name("hook"));
         let mut conn = pool.get().unwrap();
         assert!(section_with_panicking_hook(&mut conn, &name, countdown, false), "the panic is resumed");
         assert_free_soon(&name);
@@ -62,8 +62,8 @@ fn the_lock_is_free_after_a_hook_panics_at_the_acquire_or_the_release() {
 /// can't continue without the lock.
 #[test]
 fn a_hook_panic_during_a_refused_re_entry_kills_the_outer_sections_session() {
-    let (mut conn, name) = (connect(), fresh("hook_outer"));
-    let outcome: Result<(), NamedLockError> = conn.with_named_lock(&name, SOON, |conn| {
+    let (mut conn, name) = (connect(), unique_name("hook_outer"));
+    let outcome: Result<(), NamedLockError> = conn.with_named_lock(&name, AMPLE_TIME, |conn| {
         assert!(section_with_panicking_hook(conn, &name, 1, false), "the panic is resumed");
         assert!(diesel::sql_query("DO 0").execute(conn).is_err(), "the outer section can still write");
         Ok(())
@@ -75,7 +75,7 @@ fn a_hook_panic_during_a_refused_re_entry_kills_the_outer_sections_session() {
 #[test]
 fn the_lock_is_free_after_a_hook_panics_at_every_statement() {
     for countdown in [1, 2] {
-        let (pool, name) = (pool_of_one(), fresh("hooks"));
+        let (pool, name) = (pool_of_one(), unique_name("hooks"));
         let mut conn = pool.get().unwrap();
         assert!(section_with_panicking_hook(&mut conn, &name, countdown, true), "the panic is resumed");
         assert_free_soon(&name);

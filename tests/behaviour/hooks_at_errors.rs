@@ -12,7 +12,7 @@ use diesel::{
     sql_query,
 };
 use diesel_named_lock::{NamedLockError, NamedLockExt};
-use testkit::world::*;
+use testkit::common::*;
 
 struct PanicsAtErrors;
 
@@ -28,11 +28,11 @@ impl Instrumentation for PanicsAtErrors {
 /// not prevent the crate from evicting that statement.
 #[test]
 fn a_hook_that_panics_at_a_deadlock_leaves_no_statement_that_hangs() {
-    let (first, second, third) = (fresh("hook_first"), fresh("hook_second"), fresh("hook_third"));
+    let (first, second, third) = (unique_name("hook_first"), unique_name("hook_second"), unique_name("hook_third"));
     let (done, end) = mpsc::channel();
     thread::spawn(move || {
         let mut conn = connect();
-        let outcome = conn.with_named_lock(&first, SOON, |conn| {
+        let outcome = conn.with_named_lock(&first, AMPLE_TIME, |conn| {
             let mut other = hold_elsewhere(&second);
             let name = first.clone();
             let other = thread::spawn(move || {
@@ -42,15 +42,15 @@ fn a_hook_that_panics_at_a_deadlock_leaves_no_statement_that_hangs() {
             let other_id = holder(&second).expect("the other session");
             wait_until_waiting(other_id);
             conn.set_instrumentation(PanicsAtErrors);
-            let inner = || conn.with_named_lock(&second, SOON, |_| Ok::<_, NamedLockError>(()));
+            let inner = || conn.with_named_lock(&second, AMPLE_TIME, |_| Ok::<_, NamedLockError>(()));
             assert!(catch_unwind(AssertUnwindSafe(inner)).is_err(), "there was no deadlock");
             conn.set_instrumentation(None::<Box<dyn Instrumentation>>);
-            let again: Result<_, NamedLockError> = conn.with_named_lock(&third, SOON, |_| Ok(()));
+            let again: Result<_, NamedLockError> = conn.with_named_lock(&third, AMPLE_TIME, |_| Ok(()));
             again.expect("a section on a healthy connection");
             drop(other);
             Ok::<_, NamedLockError>(())
         });
         done.send(outcome.is_ok()).expect("the test");
     });
-    assert!(end.recv_timeout(3 * SOON).expect("no hang"));
+    assert!(end.recv_timeout(3 * AMPLE_TIME).expect("no hang"));
 }

@@ -26,7 +26,7 @@ use diesel_named_lock::{
 
 use testkit::{
     backend::{Db, DbConnection},
-    world::*,
+    common::*,
 };
 
 use testkit::proxy::Proxy;
@@ -50,10 +50,10 @@ fn limited(name: &str) -> NamedLock {
     limited_to(IDLE_LIMIT, name)
 }
 
-/// Returns a lock with the given idle limit. Tests whose session must survive pass `SOON`, which leaves room for delays
-/// on a busy machine.
+/// Returns a lock with the given idle limit. Tests whose session must survive pass `AMPLE_TIME`, which leaves room for
+/// delays on a busy machine.
 fn limited_to(duration: Duration, name: &str) -> NamedLock {
-    NamedLock::new(name).unwrap().timeout(SOON).idle_limit(duration)
+    NamedLock::new(name).unwrap().timeout(AMPLE_TIME).idle_limit(duration)
 }
 
 fn timeouts<C: NamedLockConnection<Db>>(conn: &mut C) -> [i64; 3] {
@@ -62,7 +62,7 @@ fn timeouts<C: NamedLockConnection<Db>>(conn: &mut C) -> [i64; 3] {
 }
 
 fn limited_pool(duration: Duration, url: &str) -> Pool<Manager> {
-    let builder = Pool::builder().max_size(1).connection_timeout(SOON);
+    let builder = Pool::builder().max_size(1).connection_timeout(AMPLE_TIME);
     builder.connection_customizer(Box::new(limit(duration))).build(ConnectionManager::new(url)).unwrap()
 }
 
@@ -73,8 +73,8 @@ fn an_idle_limit_must_be_in_range_and_is_rounded_down_to_seconds() {
         assert!(IdleLimit::new(invalid).is_err(), "{invalid:?}");
     }
     assert_eq!(IdleLimit::new(Duration::from_secs(1)), IdleLimit::new(Duration::from_millis(1999)));
-    let lock = NamedLock::new(fresh("bounds")).unwrap();
-    for (duration, seconds) in [(SOON, 20), (SOON + Duration::from_millis(999), 20), (year, 28_800)] {
+    let lock = NamedLock::new(unique_name("bounds")).unwrap();
+    for (duration, seconds) in [(AMPLE_TIME, 20), (AMPLE_TIME + Duration::from_millis(999), 20), (year, 28_800)] {
         let inside: Outcome<_> = lock.clone().idle_limit(duration).run(&mut connect(), |conn| Ok(timeouts(conn)));
         assert_eq!(inside.unwrap()[0], seconds, "{duration:?}");
     }
@@ -84,7 +84,7 @@ fn an_idle_limit_must_be_in_range_and_is_rounded_down_to_seconds() {
 fn a_pools_idle_limit_shortens_only_the_timeouts_that_are_longer() {
     let default = timeouts(&mut connect());
     assert!(default.iter().all(|&seconds| seconds > 20), "{default:?}");
-    assert_eq!(timeouts(&mut limited_pool(SOON, server().url()).get().unwrap()), [20; 3]);
+    assert_eq!(timeouts(&mut limited_pool(AMPLE_TIME, server().url()).get().unwrap()), [20; 3]);
     let pool = Pool::builder().max_size(1).connection_customizer(Box::new(limit(8 * IDLE_LIMIT)));
     let pool = pool.build(Manager::new(server().url())).unwrap();
     assert_eq!(timeouts(&mut pool.get().unwrap()), default.map(|seconds| seconds.min(40)));
@@ -93,7 +93,7 @@ fn a_pools_idle_limit_shortens_only_the_timeouts_that_are_longer() {
 #[test]
 fn a_pools_idle_limit_adds_four_round_trips_to_a_new_connection() {
     let plain = statement_counts(&mut pool_of_one().get().unwrap());
-    let limited = statement_counts(&mut limited_pool(SOON, server().url()).get().unwrap());
+    let limited = statement_counts(&mut limited_pool(AMPLE_TIME, server().url()).get().unwrap());
     assert_eq!((limited.0 - plain.0, limited.1 - plain.1), (2, 2));
 }
 
@@ -118,7 +118,7 @@ fn assert_waiter_gets_lock_after_partition(
         // already be free again.
         partition_receiver.recv().expect("the section");
         let start = Instant::now();
-        let outcome: Outcome<_> = waiter.with_named_lock(name, SOON, |_| Ok(start.elapsed()));
+        let outcome: Outcome<_> = waiter.with_named_lock(name, AMPLE_TIME, |_| Ok(start.elapsed()));
         // Close the partitioned connection, so that the holder's section stops waiting and returns.
         network.close();
         let outcome = (outcome, partitioned.join().unwrap());
@@ -131,9 +131,9 @@ fn assert_waiter_gets_lock_after_partition(
 
 #[test]
 fn a_pools_idle_limit_frees_the_lock_of_a_partitioned_holder() {
-    let name = fresh("vanishes_pool");
+    let name = unique_name("vanishes_pool");
     assert_waiter_gets_lock_after_partition(&name, |network, cut_off| {
-        limited_pool(IDLE_LIMIT, network.url()).get().unwrap().with_named_lock(&name, SOON, |_| {
+        limited_pool(IDLE_LIMIT, network.url()).get().unwrap().with_named_lock(&name, AMPLE_TIME, |_| {
             cut_off();
             Ok(())
         })
@@ -142,7 +142,7 @@ fn a_pools_idle_limit_frees_the_lock_of_a_partitioned_holder() {
 
 #[test]
 fn a_sections_idle_limit_frees_the_lock_of_a_partitioned_holder() {
-    let name = fresh("vanishes");
+    let name = unique_name("vanishes");
     assert_waiter_gets_lock_after_partition(&name, |network, cut_off| {
         limited(&name).run(&mut DbConnection::establish(network.url()).unwrap(), |_| {
             cut_off();
@@ -153,7 +153,7 @@ fn a_sections_idle_limit_frees_the_lock_of_a_partitioned_holder() {
 
 #[test]
 fn an_idle_limit_frees_the_lock_of_a_holder_partitioned_between_two_pings() {
-    let name = fresh("vanishes_pings");
+    let name = unique_name("vanishes_pings");
     assert_waiter_gets_lock_after_partition(&name, |network, cut_off| {
         limited(&name).run(&mut DbConnection::establish(network.url()).unwrap(), |conn| {
             conn.keep_alive_while(IDLE_LIMIT / 25, |watch| {
@@ -169,7 +169,7 @@ fn an_idle_limit_frees_the_lock_of_a_holder_partitioned_between_two_pings() {
 /// The response is larger than the network buffers, so the server blocks while writing it to the partitioned client.
 #[test]
 fn an_idle_limit_frees_the_lock_of_a_holder_partitioned_during_a_response() {
-    let (name, pause) = (fresh("vanishes_response"), fresh("vanishes_pause"));
+    let (name, pause) = (unique_name("vanishes_response"), unique_name("vanishes_pause"));
     let mut elsewhere = hold_elsewhere(&pause);
     assert_waiter_gets_lock_after_partition(&name, |network, cut_off| {
         limited(&name).run(&mut DbConnection::establish(network.url()).unwrap(), |conn| {
@@ -195,7 +195,7 @@ fn an_idle_limit_frees_the_lock_of_a_holder_partitioned_during_a_response() {
 
 #[test]
 fn a_partitioned_waiter_is_granted_the_lock_and_holds_it_until_the_idle_limit() {
-    let name = fresh("vanishes_waiting");
+    let name = unique_name("vanishes_waiting");
     let mut elsewhere = hold_elsewhere(&name);
     let (network, mut next) = (Proxy::to(server()), connect());
     let mut conn = DbConnection::establish(network.url()).unwrap();
@@ -205,7 +205,7 @@ fn a_partitioned_waiter_is_granted_the_lock_and_holds_it_until_the_idle_limit() 
         wait_until_waiting(own_id);
         network.partition();
         // The second waiter queues behind the partitioned one on the server.
-        let next = scope.spawn(|| next.with_named_lock(&name, SOON, |_| Outcome::Ok(Instant::now())));
+        let next = scope.spawn(|| next.with_named_lock(&name, AMPLE_TIME, |_| Outcome::Ok(Instant::now())));
         wait_until_waiting(id_of_next);
         let start = Instant::now();
         assert_eq!(release_lock(&mut elsewhere.conn, &name), Some(1));
@@ -221,7 +221,7 @@ fn a_partitioned_waiter_is_granted_the_lock_and_holds_it_until_the_idle_limit() 
 
 #[test]
 fn a_section_that_is_idle_beyond_the_limit_loses_its_lock() {
-    let (mut conn, name) = (connect(), fresh("bound_idle"));
+    let (mut conn, name) = (connect(), unique_name("bound_idle"));
     let outcome = limited(&name).run(&mut conn, |_| {
         wait_until("the server to end the idle session", || holder(&name).is_none());
         Outcome::Ok(())
@@ -231,7 +231,7 @@ fn a_section_that_is_idle_beyond_the_limit_loses_its_lock() {
 
 #[test]
 fn a_section_that_is_kept_alive_holds_its_lock_beyond_the_limit() {
-    let (mut conn, name) = (connect(), fresh("bound_kept_alive"));
+    let (mut conn, name) = (connect(), unique_name("bound_kept_alive"));
     let outcome = limited(&name).run(&mut conn, |conn| {
         conn.keep_alive_while(IDLE_LIMIT / 25, |_| thread::sleep(IDLE_LIMIT + IDLE_LIMIT / 5));
         Outcome::Ok(())
@@ -241,13 +241,13 @@ fn a_section_that_is_kept_alive_holds_its_lock_beyond_the_limit() {
 
 #[test]
 fn the_timeouts_are_restored_however_the_section_ends() {
-    let (pool, name) = (pool_of_one(), fresh("restored"));
+    let (pool, name) = (pool_of_one(), unique_name("restored"));
     let mut conn = pool.get().unwrap();
     sql_query("SET SESSION wait_timeout = 4321, net_read_timeout = 43, net_write_timeout = 1")
         .execute(&mut conn)
         .unwrap();
     let (own_id, before) = (id(&mut conn), [4321, 43, 1]);
-    let lock = limited_to(SOON, &name);
+    let lock = limited_to(AMPLE_TIME, &name);
     let check = |conn: &mut _, what: &str| {
         assert_eq!((id(conn), timeouts(conn)), (own_id, before), "{what}");
         assert_free(&name);
@@ -270,10 +270,10 @@ fn the_timeouts_are_restored_however_the_section_ends() {
 
 #[test]
 fn an_inner_section_restores_the_idle_limit_of_the_outer_one() {
-    let (mut conn, name) = (connect(), fresh("bound_nested"));
+    let (mut conn, name) = (connect(), unique_name("bound_nested"));
     let default = timeouts(&mut conn);
-    let outer = NamedLock::new(&*name).unwrap().idle_limit(SOON + IDLE_LIMIT);
-    let inner = limited_to(SOON, &name).reentrant();
+    let outer = NamedLock::new(&*name).unwrap().idle_limit(AMPLE_TIME + IDLE_LIMIT);
+    let inner = limited_to(AMPLE_TIME, &name).reentrant();
     let seen = outer.run(&mut conn, |conn| {
         let inside = inner.run(conn, |conn| Outcome::Ok(timeouts(conn)))?;
         Outcome::Ok([inside, timeouts(conn)])
@@ -284,10 +284,10 @@ fn an_inner_section_restores_the_idle_limit_of_the_outer_one() {
 
 #[test]
 fn the_timeouts_of_a_connection_that_was_swapped_in_are_left_alone() {
-    let (mut conn, mut other, name) = (connect(), connect(), fresh("bound_swapped"));
+    let (mut conn, mut other, name) = (connect(), connect(), unique_name("bound_swapped"));
     sql_query("SET SESSION wait_timeout = 1234").execute(&mut other).unwrap();
     let before = timeouts(&mut other);
-    let outcome = limited_to(SOON, &name).run(&mut conn, |conn| {
+    let outcome = limited_to(AMPLE_TIME, &name).run(&mut conn, |conn| {
         mem::swap(conn, &mut other);
         Outcome::Ok(())
     });
@@ -313,7 +313,7 @@ fn limited_to_an_hour(name: &str) -> NamedLock {
 
 #[test]
 fn a_session_whose_timeouts_cannot_be_restored_is_killed() {
-    let (pool, name) = (pool_of_one(), fresh("not_restored"));
+    let (pool, name) = (pool_of_one(), unique_name("not_restored"));
     let mut conn = pool.get().unwrap();
     let own_id = id(&mut conn);
     let outcome = limited_to_an_hour(&name).run(&mut conn, |conn| {
@@ -328,7 +328,7 @@ fn a_session_whose_timeouts_cannot_be_restored_is_killed() {
 
 #[test]
 fn a_session_is_killed_if_a_hook_panics_after_its_timeouts_were_shortened() {
-    let (pool, name) = (pool_of_one(), fresh("shortened"));
+    let (pool, name) = (pool_of_one(), unique_name("shortened"));
     let mut conn = pool.get().unwrap();
     let own_id = id(&mut conn);
     conn.set_instrumentation(PanicsOnSet);
@@ -343,18 +343,18 @@ fn a_session_is_killed_if_a_hook_panics_after_its_timeouts_were_shortened() {
 
 #[test]
 fn an_idle_limit_adds_three_round_trips_to_a_section() {
-    let (mut conn, name) = (connect(), fresh("bound_cost"));
-    let section = |conn: &mut DbConnection| limited_to(SOON, &name).run(conn, |_| Outcome::Ok(())).unwrap();
+    let (mut conn, name) = (connect(), unique_name("bound_cost"));
+    let section = |conn: &mut DbConnection| limited_to(AMPLE_TIME, &name).run(conn, |_| Outcome::Ok(())).unwrap();
     section(&mut conn);
     assert_eq!(round_trips_of(&mut conn, section), (5, 0));
 }
 
 #[test]
 fn a_section_with_an_idle_limit_is_refused_in_a_transaction_without_a_query() {
-    let (mut conn, name) = (connect(), fresh("bound_refused"));
+    let (mut conn, name) = (connect(), unique_name("bound_refused"));
     conn.transaction(|conn| {
         let refused = |conn: &mut DbConnection| {
-            let outcome = limited_to(SOON, &name).run(conn, |_| Outcome::Ok(()));
+            let outcome = limited_to(AMPLE_TIME, &name).run(conn, |_| Outcome::Ok(()));
             assert!(matches!(outcome, Err(NamedLockError::OpenTransaction { .. })), "{outcome:?}");
         };
         assert_eq!(round_trips_of(conn, refused), (0, 0));
@@ -365,12 +365,12 @@ fn a_section_with_an_idle_limit_is_refused_in_a_transaction_without_a_query() {
 
 #[test]
 fn a_lock_pool_replaces_a_dead_connection_for_a_section_with_an_idle_limit() {
-    let pool = Pool::builder().max_size(1).test_on_check_out(false).connection_timeout(SOON);
+    let pool = Pool::builder().max_size(1).test_on_check_out(false).connection_timeout(AMPLE_TIME);
     let locks = NamedLockPool::new(pool.build(Manager::new(server().url())).unwrap());
     let own_id = id(&mut locks.pool().get().unwrap());
     kill(own_id);
     wait_until("the killed session to be gone", || !is_alive(own_id));
-    let session = locks.run(&limited_to(SOON, &fresh("bound_dead")), |conn| Outcome::Ok(id(conn))).unwrap();
+    let session = locks.run(&limited_to(AMPLE_TIME, &unique_name("bound_dead")), |conn| Outcome::Ok(id(conn))).unwrap();
     assert_ne!(session, own_id);
 }
 
@@ -387,11 +387,13 @@ impl HandleLockEvent for HandOffs {
 /// limit in between.
 #[test]
 fn a_section_with_an_idle_limit_takes_no_part_in_hand_offs() {
-    let (pool, name, hand_offs) = (pool_of_one(), LockName::new(fresh("bound_pool")).unwrap(), HandOffs::default());
+    let (pool, name, hand_offs) =
+        (pool_of_one(), LockName::new(unique_name("bound_pool")).unwrap(), HandOffs::default());
     let default = timeouts(&mut pool.get().unwrap());
-    let locks = NamedLockPool::builder(pool).max_hand_off_time(SOON).event_handler(Box::new(hand_offs.clone())).build();
-    let plain = NamedLock::new(&name).unwrap().timeout(SOON);
-    let (locks, limited) = (&locks, limited_to(SOON, name.as_str()));
+    let locks =
+        NamedLockPool::builder(pool).max_hand_off_time(AMPLE_TIME).event_handler(Box::new(hand_offs.clone())).build();
+    let plain = NamedLock::new(&name).unwrap().timeout(AMPLE_TIME);
+    let (locks, limited) = (&locks, limited_to(AMPLE_TIME, name.as_str()));
     thread::scope(|scope| {
         let queue = [(&plain, default), (&limited, [20; 3]), (&plain, default)];
         let enqueue = |number: usize, (lock, expected): (&'_ NamedLock, [i64; 3])| {

@@ -14,7 +14,7 @@ use diesel::{connection::SimpleConnection, prelude::*};
 use diesel_named_lock::{NamedLock, NamedLockError, NamedLockExt};
 use scopeguard::guard;
 
-use testkit::{backend::DbConnection, interrupting::InterruptingProxy, world::*};
+use testkit::{backend::DbConnection, common::*, interrupting::InterruptingProxy};
 
 type Outcome<T> = Result<T, NamedLockError>;
 
@@ -37,7 +37,7 @@ fn interrupt_waiter(name: &str, timeout: Duration, disturb: impl FnOnce(u64)) ->
 #[test]
 fn kill_query_during_the_wait_returns_interrupted_and_the_connection_stays_usable() {
     for timeout in [Duration::from_secs(30), Duration::from_millis(30_500)] {
-        let name = fresh("kill_query");
+        let name = unique_name("kill_query");
         let elsewhere = hold_elsewhere(&name);
         let (outcome, mut conn) = interrupt_waiter(&name, timeout, kill_query);
         match &outcome {
@@ -55,7 +55,7 @@ fn kill_query_during_the_wait_returns_interrupted_and_the_connection_stays_usabl
 
 #[test]
 fn a_session_killed_while_waiting_is_broken_and_the_pool_replaces_it() {
-    let (pool, name) = (pool_of_one(), fresh("kill_waiting"));
+    let (pool, name) = (pool_of_one(), unique_name("kill_waiting"));
     let elsewhere = hold_elsewhere(&name);
     let mut conn = pool.get().unwrap();
     let own_id = id(&mut conn);
@@ -64,7 +64,7 @@ fn a_session_killed_while_waiting_is_broken_and_the_pool_replaces_it() {
             wait_until_waiting(own_id);
             kill(own_id);
         });
-        conn.with_named_lock(&name, SOON, |_| unreachable!("it is held elsewhere"))
+        conn.with_named_lock(&name, AMPLE_TIME, |_| unreachable!("it is held elsewhere"))
     });
     match &outcome {
         Err(error @ NamedLockError::Broken { .. }) => assert!(error.is_transient()),
@@ -82,19 +82,19 @@ fn max_statement_time_ends_the_wait_with_interrupted_instead_of_timeout() {
     if is_mysql() {
         return skip("MariaDB");
     }
-    let (mut conn, name) = (connect(), fresh("limited"));
+    let (mut conn, name) = (connect(), unique_name("limited"));
     let elsewhere = hold_elsewhere(&name);
     conn.batch_execute("SET max_statement_time = 2").unwrap();
-    let outcome: Outcome<()> = conn.with_named_lock(&name, SOON, |_| unreachable!("it is held elsewhere"));
+    let outcome: Outcome<()> = conn.with_named_lock(&name, AMPLE_TIME, |_| unreachable!("it is held elsewhere"));
     match outcome {
-        Err(NamedLockError::Interrupted { waited, .. }) => assert!(waited < SOON, "{waited:?}"),
+        Err(NamedLockError::Interrupted { waited, .. }) => assert!(waited < AMPLE_TIME, "{waited:?}"),
         other => panic!("{other:?}"),
     }
     // Remove the limit, because on a busy machine it could also interrupt a statement that isn't waiting for a lock.
     conn.batch_execute("SET max_statement_time = 0").unwrap();
     drop(elsewhere);
     wait_until("the lock to be free", || holder(&name).is_none());
-    let again: Outcome<_> = conn.with_named_lock(&name, SOON, |_| Ok(()));
+    let again: Outcome<_> = conn.with_named_lock(&name, AMPLE_TIME, |_| Ok(()));
     again.unwrap();
     assert_free(&name);
 }
@@ -103,7 +103,7 @@ fn max_statement_time_ends_the_wait_with_interrupted_instead_of_timeout() {
 /// error number is unavailable, so an expired limit looks the same as `KILL QUERY`.
 #[test]
 fn an_interrupted_wait_is_not_reported_as_a_timeout_with_max_error_count_zero() {
-    let (mut conn, name) = (connect(), fresh("unrecorded"));
+    let (mut conn, name) = (connect(), unique_name("unrecorded"));
     let (_elsewhere, own_id) = (hold_elsewhere(&name), id(&mut conn));
     conn.batch_execute("SET max_error_count = 0").unwrap();
     let timeout = PATIENCE + Duration::from_millis(500);
@@ -120,11 +120,11 @@ fn lock_both_with_retries(first: &str, second: &str, both_hold: &Barrier) -> (Db
     let mut conn = connect();
     let mut deadlocks = 0;
     loop {
-        let outcome: Outcome<()> = conn.with_named_lock(first, SOON, |conn| {
+        let outcome: Outcome<()> = conn.with_named_lock(first, AMPLE_TIME, |conn| {
             if deadlocks == 0 {
                 both_hold.wait();
             }
-            conn.with_named_lock(second, SOON, |_| Ok(()))
+            conn.with_named_lock(second, AMPLE_TIME, |_| Ok(()))
         });
         match outcome {
             Ok(()) => return (conn, deadlocks),
@@ -142,7 +142,7 @@ fn lock_both_with_retries(first: &str, second: &str, both_hold: &Barrier) -> (Db
 fn a_deadlock_is_reported_at_once_and_a_retry_on_the_same_connection_succeeds() {
     with_time_limit("two sessions to get out of a deadlock", || {
         for _ in 0..5 {
-            let (a, b) = (fresh("cross_a"), fresh("cross_b"));
+            let (a, b) = (unique_name("cross_a"), unique_name("cross_b"));
             let both_hold = Barrier::new(2);
             let ((mut one, deadlocks_of_one), (mut two, deadlocks_of_two)) = thread::scope(|scope| {
                 let one = scope.spawn(|| lock_both_with_retries(&a, &b, &both_hold));
@@ -151,7 +151,7 @@ fn a_deadlock_is_reported_at_once_and_a_retry_on_the_same_connection_succeeds() 
             });
             assert!(deadlocks_of_one + deadlocks_of_two >= 1, "there was no deadlock");
             for conn in [&mut one, &mut two] {
-                let again: Outcome<_> = conn.with_named_lock(&a, SOON, |_| Ok(()));
+                let again: Outcome<_> = conn.with_named_lock(&a, AMPLE_TIME, |_| Ok(()));
                 again.unwrap();
             }
             assert_free(&a);
@@ -166,7 +166,7 @@ fn with_time_limit(what: &str, test: impl FnOnce() + Send + 'static) {
     // Start the server first, so that its startup doesn't count against the limit. The limit exceeds `PATIENCE`, so
     // that a wait inside `test` fails first, with a more specific message.
     server();
-    let limit = PATIENCE + SOON;
+    let limit = PATIENCE + AMPLE_TIME;
     let (done, end) = mpsc::channel();
     let thread = thread::spawn(move || {
         test();
@@ -266,14 +266,14 @@ fn run_under_kill_query(lock: &NamedLock, work: impl Fn(&mut DbConnection) -> Qu
 #[test]
 fn queries_killed_at_any_moment_of_acquire_and_release_neither_hang_nor_leak() {
     with_time_limit("sections under KILL QUERY", || {
-        run_under_kill_query(&NamedLock::new(fresh("rain")).unwrap(), |_| Ok(()));
+        run_under_kill_query(&NamedLock::new(unique_name("rain")).unwrap(), |_| Ok(()));
     });
 }
 
 #[test]
 fn queries_killed_at_any_moment_of_a_re_entrant_section_neither_hang_nor_leak() {
     with_time_limit("re-entrant sections under KILL QUERY", || {
-        let lock = NamedLock::new(fresh("rain_reentrant")).unwrap().reentrant();
+        let lock = NamedLock::new(unique_name("rain_reentrant")).unwrap().reentrant();
         let inner = lock.clone();
         run_under_kill_query(&lock, move |conn| inner.run(conn, |_| Ok(())));
     });
@@ -282,7 +282,7 @@ fn queries_killed_at_any_moment_of_a_re_entrant_section_neither_hang_nor_leak() 
 #[test]
 fn queries_killed_at_any_moment_of_a_transaction_neither_hang_nor_leak() {
     with_time_limit("sections with a transaction under KILL QUERY", || {
-        run_under_kill_query(&NamedLock::new(fresh("rain_tx")).unwrap(), |conn| {
+        run_under_kill_query(&NamedLock::new(unique_name("rain_tx")).unwrap(), |conn| {
             conn.transaction(|conn| conn.batch_execute("SELECT 1"))
         });
     });
@@ -293,7 +293,7 @@ fn queries_killed_at_any_moment_of_a_transaction_neither_hang_nor_leak() {
 #[test]
 fn kill_query_in_a_re_entrant_section_leaves_the_outer_lock_held() {
     with_time_limit("inner sections under KILL QUERY", || {
-        let lock = NamedLock::new(fresh("rain_inner")).unwrap().reentrant();
+        let lock = NamedLock::new(unique_name("rain_inner")).unwrap().reentrant();
         let mut conn = connect();
         let (own_id, stop) = (id(&mut conn), AtomicBool::new(false));
         let outcome: Outcome<()> = lock.run(&mut conn, |conn| {
@@ -336,7 +336,7 @@ fn a_session_that_cannot_release_its_lock_is_killed_despite_repeated_kill_query(
         with_time_limit("a session to be ended under KILL QUERY", || {
             let proxy = InterruptingProxy::to(server().tcp_url());
             let mut conn = DbConnection::establish(proxy.url()).expect("a connection through the proxy");
-            let name = fresh("end");
+            let name = unique_name("end");
             let (own_id, stop, all_started) = (id(&mut conn), AtomicBool::new(false), Barrier::new(4));
             thread::scope(|scope| {
                 for _ in 0..3 {
@@ -345,7 +345,7 @@ fn a_session_that_cannot_release_its_lock_is_killed_despite_repeated_kill_query(
                         kill_queries_until(&stop, own_id);
                     });
                 }
-                let outcome: Outcome<()> = conn.with_named_lock(&name, SOON, |_| {
+                let outcome: Outcome<()> = conn.with_named_lock(&name, AMPLE_TIME, |_| {
                     proxy.interrupt(u32::MAX, "RELEASE_LOCK(");
                     all_started.wait();
                     thread::sleep(Duration::from_millis(2));

@@ -7,9 +7,9 @@ use diesel::{connection::SimpleConnection, prelude::*};
 use diesel_named_lock::{NamedLock, NamedLockError, NamedLockExt};
 use testkit::{
     backend::DbConnection,
+    common::*,
     hooks::before_statement,
     interrupting::{ATTEMPTS, InterruptingProxy},
-    world::*,
 };
 
 type Outcome<T> = Result<T, NamedLockError>;
@@ -27,7 +27,7 @@ struct Interrupted {
 impl Interrupted {
     fn new(times: u32) -> Self {
         let proxy = InterruptingProxy::to(server().tcp_url());
-        Self { proxy, times, name: fresh("interrupted"), other_name: fresh("interrupted_too") }
+        Self { proxy, times, name: unique_name("interrupted"), other_name: unique_name("interrupted_too") }
     }
 
     fn connect(&self) -> DbConnection {
@@ -45,11 +45,11 @@ impl Interrupted {
     }
 
     fn lock(&self) -> NamedLock {
-        NamedLock::new(&self.name).unwrap().timeout(SOON)
+        NamedLock::new(&self.name).unwrap().timeout(AMPLE_TIME)
     }
 
     fn both(&self) -> NamedLock {
-        NamedLock::all_of([&self.name, &self.other_name]).unwrap().timeout(SOON)
+        NamedLock::all_of([&self.name, &self.other_name]).unwrap().timeout(AMPLE_TIME)
     }
 
     fn limited(&self) -> NamedLock {
@@ -180,7 +180,7 @@ fn an_interrupted_inner_acquire_does_not_affect_the_outer_section() {
         let outer: Outcome<_> = interrupted.lock().run(conn, |conn| {
             interrupted.interrupt()?;
             let inner: Outcome<()> =
-                conn.with_named_lock(&*interrupted.other_name, SOON, |_| unreachable!("interrupted"));
+                conn.with_named_lock(&*interrupted.other_name, AMPLE_TIME, |_| unreachable!("interrupted"));
             assert!(matches!(inner, Err(NamedLockError::Interrupted { .. })), "{} times: {inner:?}", interrupted.times);
             assert_eq!(holder(&interrupted.name), Some(own_id));
             Ok(())
@@ -198,9 +198,9 @@ fn an_acquire_interrupted_after_the_grant_kills_the_session_and_loses_the_outer_
     let mut conn = interrupted.connect();
     let Interrupted { proxy, name: outer_name, other_name: name, .. } = &interrupted;
     let own_id = id(&mut conn);
-    let outer: Outcome<()> = conn.with_named_lock(outer_name, SOON, |conn| {
+    let outer: Outcome<()> = conn.with_named_lock(outer_name, AMPLE_TIME, |conn| {
         proxy.interrupt_after("GET_LOCK");
-        let inner: Outcome<()> = conn.with_named_lock(name, SOON, |_| unreachable!("interrupted"));
+        let inner: Outcome<()> = conn.with_named_lock(name, AMPLE_TIME, |_| unreachable!("interrupted"));
         assert!(matches!(inner, Err(NamedLockError::Broken { .. })), "{inner:?}");
         Ok(())
     });
@@ -219,8 +219,8 @@ fn a_re_entrant_acquire_interrupted_after_the_grant_releases_the_lock_and_keeps_
     let mut conn = interrupted.connect();
     let Interrupted { proxy, name: outer_name, other_name: name, .. } = &interrupted;
     let own_id = id(&mut conn);
-    let outer: Outcome<()> = conn.with_named_lock(outer_name, SOON, |conn| {
-        let lock = NamedLock::new(name)?.reentrant().timeout(SOON);
+    let outer: Outcome<()> = conn.with_named_lock(outer_name, AMPLE_TIME, |conn| {
+        let lock = NamedLock::new(name)?.reentrant().timeout(AMPLE_TIME);
         for is_held_elsewhere in [false, true] {
             let elsewhere = is_held_elsewhere.then(|| hold_elsewhere(name));
             proxy.interrupt_after("GET_LOCK");
@@ -248,7 +248,7 @@ fn a_release_interrupted_after_taking_effect_returns_lost_and_keeps_the_session(
     let mut conn = interrupted.connect();
     let Interrupted { proxy, name, .. } = &interrupted;
     let own_id = id(&mut conn);
-    let outcome: Outcome<()> = conn.with_named_lock(name, SOON, |_| {
+    let outcome: Outcome<()> = conn.with_named_lock(name, AMPLE_TIME, |_| {
         proxy.interrupt_after("RELEASE_LOCK");
         Ok(())
     });
@@ -262,10 +262,10 @@ fn a_release_interrupted_after_taking_effect_returns_lost_and_keeps_the_session(
 fn an_inner_section_that_runs_out_of_attempts_breaks_the_connection_and_loses_the_outer_lock() {
     const INTERRUPTS: u32 = 30;
 
-    let lock = NamedLock::new(fresh("unanswered")).unwrap().reentrant();
-    let (proxy, outer_name) = (InterruptingProxy::to(server().tcp_url()), fresh("outer"));
+    let lock = NamedLock::new(unique_name("unanswered")).unwrap().reentrant();
+    let (proxy, outer_name) = (InterruptingProxy::to(server().tcp_url()), unique_name("outer"));
     let mut conn = DbConnection::establish(proxy.url()).unwrap();
-    let outer: Outcome<()> = conn.with_named_lock(&*outer_name, SOON, |conn| {
+    let outer: Outcome<()> = conn.with_named_lock(&*outer_name, AMPLE_TIME, |conn| {
         proxy.interrupt(INTERRUPTS, "IS_USED_LOCK");
         let inner: Outcome<()> = lock.run(conn, |_| unreachable!("interrupted"));
         proxy.interrupt(0, "");
@@ -275,7 +275,7 @@ fn an_inner_section_that_runs_out_of_attempts_breaks_the_connection_and_loses_th
     assert!(matches!(outer, Err(NamedLockError::Lost { .. })), "{outer:?}");
     assert_free_soon(&outer_name);
     assert_free_soon(lock.names()[0].as_str());
-    let next = conn.with_named_lock(&*outer_name, SOON, |_| Outcome::Ok(()));
+    let next = conn.with_named_lock(&*outer_name, AMPLE_TIME, |_| Outcome::Ok(()));
     assert!(matches!(next, Err(NamedLockError::Broken { .. })), "{next:?}");
 }
 
@@ -349,7 +349,7 @@ fn a_swapped_out_session_is_killed_although_the_kill_is_interrupted() {
 
 #[test]
 fn the_transaction_of_a_swapped_in_connection_stays_open_despite_interruptions() {
-    let table = fresh("t");
+    let table = unique_name("t");
     connect().batch_execute(&format!("CREATE TABLE {table} (a INT) ENGINE = InnoDB")).unwrap();
     for_each_interruption_count("whose transaction it is", |interrupted, conn| {
         let mut spare = interrupted.connect();

@@ -10,17 +10,17 @@ use diesel::{
 };
 use diesel_named_lock::{NamedLock, NamedLockError, Section};
 
-use testkit::{backend::DbConnection, interrupting::InterruptingProxy, world::*};
+use testkit::{backend::DbConnection, common::*, interrupting::InterruptingProxy};
 
 const INTERRUPTION_COUNTS: [u32; 5] = [1, 2, 4, 5, 9];
 
 /// Runs a locked transaction whose closure returns `outcome`, and interrupts the `times` statements that follow the
 /// closure. Asserts that the lock is free and the session is still usable, and returns the section's result.
 fn interrupted(times: u32, outcome: Result<(), Error>) -> Result<(), Error> {
-    let (proxy, name) = (InterruptingProxy::to(server().tcp_url()), fresh("interrupted_transaction"));
+    let (proxy, name) = (InterruptingProxy::to(server().tcp_url()), unique_name("interrupted_transaction"));
     let mut conn = DbConnection::establish(proxy.url()).expect("a connection through the proxy");
     let session = id(&mut conn);
-    let lock = NamedLock::new(&name).unwrap().timeout(SOON);
+    let lock = NamedLock::new(&name).unwrap().timeout(AMPLE_TIME);
     let result = lock.run_transaction(&mut conn, |_| {
         proxy.interrupt(times, "");
         outcome
@@ -48,7 +48,7 @@ fn an_interrupted_rollback_keeps_the_session_and_returns_the_closures_error() {
 fn a_failed_rollback_to_a_savepoint_is_reported_instead_of_the_closures_error() {
     let proxy = InterruptingProxy::to(server().tcp_url());
     let conn = DbConnection::establish(proxy.url()).expect("a connection through the proxy");
-    let mut guard = NamedLock::new(fresh("savepoint")).unwrap().acquire(conn).unwrap();
+    let mut guard = NamedLock::new(unique_name("savepoint")).unwrap().acquire(conn).unwrap();
     begin(&mut *guard).unwrap();
     let result: Result<(), Error> = guard.transaction(|_| {
         proxy.interrupt(1, "ROLLBACK TO");
@@ -75,14 +75,15 @@ fn interrupt_closures_rollback(
     sql: &str,
     handle_error: fn(Error) -> Result<(), Error>,
 ) -> Section<Result<(), Error>> {
-    let (proxy, name, table) = (InterruptingProxy::to(server().tcp_url()), fresh("interrupted_own"), fresh("t"));
+    let (proxy, name, table) =
+        (InterruptingProxy::to(server().tcp_url()), unique_name("interrupted_own"), unique_name("t"));
     connect().batch_execute(&format!("CREATE TABLE {table} (a INT) ENGINE = InnoDB")).expect("a table");
     let rows = format!("SELECT COUNT(*) AS number FROM {table}");
     let pool = Pool::builder().max_size(1).build(Manager::new(proxy.url())).expect("a pool");
     let mut conn = pool.get().expect("a connection through the proxy");
     let (session, wait_timeout) = (id(&mut conn), "SELECT CAST(@@wait_timeout AS SIGNED) AS number");
     let idle_before = number(&mut conn, wait_timeout);
-    let lock = NamedLock::new(&name).unwrap().timeout(SOON).idle_limit(Duration::from_secs(60));
+    let lock = NamedLock::new(&name).unwrap().timeout(AMPLE_TIME).idle_limit(Duration::from_secs(60));
     let section = lock.section(&mut conn, |conn| {
         let rolled_back: Result<(), Error> = conn.transaction(|conn| {
             conn.batch_execute(&format!("INSERT INTO {table} VALUES (1)"))?;

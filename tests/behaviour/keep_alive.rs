@@ -15,18 +15,18 @@ use diesel_named_lock::{NamedLock, NamedLockError, NamedLockExt, Section, Watch}
 use scopeguard::guard;
 use test_server::Server;
 
-use testkit::{backend::DbConnection, interrupting::InterruptingProxy, world::*};
+use testkit::{backend::DbConnection, common::*, interrupting::InterruptingProxy};
 
 use testkit::proxy::Proxy;
 
-use testkit::round_trips::{last_statement, round_trips_of};
+use testkit::round_trips::{round_trips_of, statement_counter};
 
 type Outcome<T> = Result<T, NamedLockError>;
 
 const SHORT_INTERVAL: Duration = Duration::from_millis(10);
 /// An interval longer than any wait in these tests, so only the first ping is sent. It is still short enough that code
 /// which wrongly waits for it doesn't hang the suite.
-const LONG_INTERVAL: Duration = PATIENCE.saturating_add(SOON);
+const LONG_INTERVAL: Duration = PATIENCE.saturating_add(AMPLE_TIME);
 
 #[track_caller]
 fn assert_lost<T>(section: Outcome<Section<T>>) -> T {
@@ -45,9 +45,9 @@ fn connect_with_short_wait_timeout() -> DbConnection {
 
 #[test]
 fn a_session_that_is_kept_alive_outlives_its_wait_timeout() {
-    let (mut conn, name) = (connect_with_short_wait_timeout(), fresh("kept_alive"));
+    let (mut conn, name) = (connect_with_short_wait_timeout(), unique_name("kept_alive"));
     let own_id = id(&mut conn);
-    let outcome: Outcome<_> = conn.with_named_lock(&name, SOON, |conn| {
+    let outcome: Outcome<_> = conn.with_named_lock(&name, AMPLE_TIME, |conn| {
         let held = conn.keep_alive_while(Duration::from_millis(300), |watch| {
             thread::sleep(Duration::from_secs(7));
             (holder(&name), watch.is_lost())
@@ -62,7 +62,7 @@ fn a_session_that_is_kept_alive_outlives_its_wait_timeout() {
 /// This control test shows that the server really ends the session if nothing pings it.
 #[test]
 fn a_session_that_is_not_kept_alive_loses_its_lock_at_its_wait_timeout() {
-    let (mut conn, name) = (connect_with_short_wait_timeout(), fresh("not_kept_alive"));
+    let (mut conn, name) = (connect_with_short_wait_timeout(), unique_name("not_kept_alive"));
     assert_lost(NamedLock::new(&*name).unwrap().section(&mut conn, |_| {
         wait_until("the server to end the idle session", || holder(&name).is_none());
     }));
@@ -70,8 +70,8 @@ fn a_session_that_is_not_kept_alive_loses_its_lock_at_its_wait_timeout() {
 
 #[test]
 fn a_pooled_connection_is_kept_alive_also_in_a_transaction() {
-    let (pool, name) = (pool_of_one(), fresh("kept_alive_tx"));
-    let outcome: Outcome<_> = pool.get().unwrap().with_named_lock_transaction(&name, SOON, |conn| {
+    let (pool, name) = (pool_of_one(), unique_name("kept_alive_tx"));
+    let outcome: Outcome<_> = pool.get().unwrap().with_named_lock_transaction(&name, AMPLE_TIME, |conn| {
         Ok(conn.keep_alive_while(SHORT_INTERVAL, |watch| {
             thread::sleep(10 * SHORT_INTERVAL);
             watch.is_lost()
@@ -83,8 +83,8 @@ fn a_pooled_connection_is_kept_alive_also_in_a_transaction() {
 
 fn wait_for_pings(session: u64, count: usize) {
     for _ in 0..count {
-        let before = last_statement(session);
-        wait_until("a ping", || last_statement(session) > before);
+        let before = statement_counter(session);
+        wait_until("a ping", || statement_counter(session) > before);
     }
 }
 
@@ -92,8 +92,8 @@ fn wait_for_pings(session: u64, count: usize) {
 fn the_session_is_pinged_immediately_and_then_periodically() {
     let mut conn = connect();
     let own_id = id(&mut conn);
-    let before = last_statement(own_id);
-    conn.keep_alive_while(LONG_INTERVAL, |_| wait_until("the first ping", || last_statement(own_id) > before));
+    let before = statement_counter(own_id);
+    conn.keep_alive_while(LONG_INTERVAL, |_| wait_until("the first ping", || statement_counter(own_id) > before));
     conn.keep_alive_while(SHORT_INTERVAL, |_| wait_for_pings(own_id, 5));
 }
 
@@ -110,7 +110,7 @@ fn keep_alive_while_returns_without_waiting_for_the_interval() {
     let mut conn = connect();
     let start = Instant::now();
     assert_eq!(conn.keep_alive_while(LONG_INTERVAL, |_| "value"), "value");
-    assert!(start.elapsed() < SOON, "{:?}", start.elapsed());
+    assert!(start.elapsed() < AMPLE_TIME, "{:?}", start.elapsed());
 }
 
 #[test]
@@ -125,7 +125,7 @@ fn an_interval_of_zero_counts_as_a_millisecond() {
 
 #[test]
 fn a_killed_session_is_reported_by_the_watch_and_by_the_section() {
-    let (pool, name) = (pool_of_one(), fresh("killed_meanwhile"));
+    let (pool, name) = (pool_of_one(), unique_name("killed_meanwhile"));
     let mut conn = pool.get().unwrap();
     let own_id = id(&mut conn);
     let value = assert_lost(NamedLock::new(&*name).unwrap().section(&mut conn, |conn| {
@@ -143,10 +143,10 @@ fn a_killed_session_is_reported_by_the_watch_and_by_the_section() {
 
 #[test]
 fn interrupted_pings_do_not_count_as_a_lost_lock() {
-    let (proxy, name) = (InterruptingProxy::to(server().tcp_url()), fresh("interrupted"));
+    let (proxy, name) = (InterruptingProxy::to(server().tcp_url()), unique_name("interrupted"));
     let mut conn = DbConnection::establish(proxy.url()).unwrap();
     let own_id = id(&mut conn);
-    let outcome: Outcome<_> = conn.with_named_lock(&name, SOON, |conn| {
+    let outcome: Outcome<_> = conn.with_named_lock(&name, AMPLE_TIME, |conn| {
         conn.keep_alive_while(Duration::from_millis(1), |watch| {
             // A real `KILL QUERY` may miss every ping, so first let the proxy interrupt one ping for certain.
             proxy.interrupt(1, "");
@@ -170,7 +170,7 @@ fn interrupted_pings_do_not_count_as_a_lost_lock() {
 fn a_session_that_did_not_respond_to_pings_stays_lost_after_it_recovers() {
     let private = Server::start(server().product()).expect("a server of its own");
     let connect = || DbConnection::establish(private.url()).unwrap();
-    let (mut conn, mut admin, name) = (connect(), connect(), fresh("refused"));
+    let (mut conn, mut admin, name) = (connect(), connect(), unique_name("refused"));
     // Setting the limit to zero makes every ping fail, because the ping can't be prepared.
     let mut set_statement_limit = |statements: u32| {
         admin.batch_execute(&format!("SET GLOBAL max_prepared_stmt_count = {statements}")).unwrap();
@@ -199,10 +199,10 @@ impl Instrumentation for PanicsOnPing {
 
 #[test]
 fn a_hook_panic_in_a_ping_counts_as_a_loss_and_is_resumed_after_the_closure() {
-    let (mut conn, name) = (connect(), fresh("hook"));
+    let (mut conn, name) = (connect(), unique_name("hook"));
     let mut has_continued = false;
     let unwound = catch_unwind(AssertUnwindSafe(|| {
-        let _: Outcome<()> = conn.with_named_lock(&name, SOON, |conn| {
+        let _: Outcome<()> = conn.with_named_lock(&name, AMPLE_TIME, |conn| {
             conn.set_instrumentation(PanicsOnPing);
             conn.keep_alive_while(SHORT_INTERVAL, |watch| wait_until("the loss to be seen", || watch.is_lost()));
             has_continued = true;
@@ -216,17 +216,17 @@ fn a_hook_panic_in_a_ping_counts_as_a_loss_and_is_resumed_after_the_closure() {
 
 #[test]
 fn a_panic_in_the_closure_stops_the_pings_and_is_resumed() {
-    let (pool, name) = (pool_of_one(), fresh("kept_alive_panic"));
+    let (pool, name) = (pool_of_one(), unique_name("kept_alive_panic"));
     let start = Instant::now();
     let unwound = catch_unwind(AssertUnwindSafe(|| {
         let mut conn = pool.get().unwrap();
-        let _: Outcome<()> = conn.with_named_lock(&name, SOON, |conn| {
+        let _: Outcome<()> = conn.with_named_lock(&name, AMPLE_TIME, |conn| {
             conn.keep_alive_while(LONG_INTERVAL, |_| -> () { panic_on_purpose() });
             Ok(())
         });
     }));
     assert_eq!(unwound.unwrap_err().downcast_ref(), Some(&"on purpose"));
-    assert!(start.elapsed() < SOON, "{:?}", start.elapsed());
+    assert!(start.elapsed() < AMPLE_TIME, "{:?}", start.elapsed());
     assert_free_soon(&name);
     assert_healthy(&pool, &name);
 }
@@ -234,7 +234,7 @@ fn a_panic_in_the_closure_stops_the_pings_and_is_resumed() {
 /// During a partition, a ping hangs instead of failing, so `is_lost` stays `false` until the proxy is closed.
 #[test]
 fn silent_for_grows_during_a_network_partition() {
-    let (network, name) = (Proxy::to(server()), fresh("silent"));
+    let (network, name) = (Proxy::to(server()), unique_name("silent"));
     let mut conn = DbConnection::establish(network.url()).unwrap();
     let bound = Duration::from_millis(300);
     assert_lost(NamedLock::new(&*name).unwrap().section(&mut conn, |conn| {

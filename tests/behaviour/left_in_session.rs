@@ -4,7 +4,7 @@
 use diesel::{connection::SimpleConnection, prelude::*, r2d2::Pool, sql_query};
 use diesel_named_lock::{NamedLockError, NamedLockExt, pool::CleanSessions};
 
-use testkit::world::*;
+use testkit::common::*;
 
 /// Returns whether another session can write to the table.
 fn is_writable(table: &str) -> bool {
@@ -15,13 +15,13 @@ fn is_writable(table: &str) -> bool {
 
 #[test]
 fn locked_tables_stay_in_a_pooled_session_until_its_next_transaction() {
-    let (name, table) = (fresh("locked"), fresh("locked"));
+    let (name, table) = (unique_name("locked"), unique_name("locked"));
     connect().batch_execute(&format!("CREATE TABLE {table} (a INT) ENGINE = InnoDB")).unwrap();
     let pool = Pool::builder().max_size(1).build(CleanSessions::new(Manager::new(server().url()))).unwrap();
     let outcome: Result<(), NamedLockError> = pool
         .get()
         .unwrap()
-        .with_named_lock(&name, SOON, |conn| Ok(conn.batch_execute(&format!("LOCK TABLES {table} READ"))?));
+        .with_named_lock(&name, AMPLE_TIME, |conn| Ok(conn.batch_execute(&format!("LOCK TABLES {table} READ"))?));
     outcome.unwrap();
     assert_free(&name);
     assert!(!is_writable(&table), "the session in the pool has it locked");
@@ -31,11 +31,11 @@ fn locked_tables_stay_in_a_pooled_session_until_its_next_transaction() {
 
 #[test]
 fn a_section_that_calls_a_procedure_with_result_sets_succeeds() {
-    let procedure = fresh("procedure");
+    let procedure = unique_name("procedure");
     let body = "BEGIN SELECT 1 AS number; SELECT 2 AS number; END";
     connect().batch_execute(&format!("CREATE PROCEDURE {procedure}() {body}")).unwrap();
-    let (mut conn, name) = (connect(), fresh("call"));
-    let outcome: Result<_, NamedLockError> = conn.with_named_lock(&name, SOON, |conn| {
+    let (mut conn, name) = (connect(), unique_name("call"));
+    let outcome: Result<_, NamedLockError> = conn.with_named_lock(&name, AMPLE_TIME, |conn| {
         conn.batch_execute(&format!("CALL {procedure}()"))?;
         Ok(number(conn, "SELECT 7 AS number"))
     });
@@ -48,11 +48,12 @@ fn a_section_that_calls_a_procedure_with_result_sets_succeeds() {
 /// statements on the connection. The section may therefore end as either `Ok` or `Lost`.
 #[test]
 fn the_lock_is_freed_even_if_execute_leaves_result_sets_unread() {
-    let procedure = fresh("procedure");
+    let procedure = unique_name("procedure");
     connect().batch_execute(&format!("CREATE PROCEDURE {procedure}() SELECT 1 AS number")).unwrap();
-    let (mut conn, name) = (connect(), fresh("call"));
-    let outcome: Result<_, NamedLockError> = conn
-        .with_named_lock(&name, SOON, |conn| Ok(sql_query(format!("CALL {procedure}()")).execute(conn).map(drop)?));
+    let (mut conn, name) = (connect(), unique_name("call"));
+    let outcome: Result<_, NamedLockError> = conn.with_named_lock(&name, AMPLE_TIME, |conn| {
+        Ok(sql_query(format!("CALL {procedure}()")).execute(conn).map(drop)?)
+    });
     assert!(matches!(outcome, Ok(()) | Err(NamedLockError::Lost { .. })), "{outcome:?}");
     drop(conn);
     assert_free_soon(&name);

@@ -4,7 +4,7 @@ use diesel::{connection::SimpleConnection, prelude::*};
 use diesel_named_lock::{NamedLockError, NamedLockExt};
 use url::Url;
 
-use testkit::{backend::DbConnection, world::*};
+use testkit::{backend::DbConnection, common::*};
 
 type Outcome<T> = Result<T, NamedLockError>;
 
@@ -12,9 +12,9 @@ type Outcome<T> = Result<T, NamedLockError>;
 #[test]
 fn nested_transactions_left_open_after_ddl_are_reported_and_the_session_survives() {
     for levels in [1, 2, 3] {
-        let (name, table, mut conn) = (fresh("ddl"), fresh("ddl"), connect());
+        let (name, table, mut conn) = (unique_name("ddl"), unique_name("ddl"), connect());
         let own_id = id(&mut conn);
-        let outcome: Outcome<_> = conn.with_named_lock(&*name, SOON, |conn| {
+        let outcome: Outcome<_> = conn.with_named_lock(&*name, AMPLE_TIME, |conn| {
             (0..levels).try_for_each(|_| begin(conn))?;
             conn.batch_execute(&format!("CREATE TABLE {table} (a INT) ENGINE = InnoDB"))?;
             Ok(())
@@ -32,7 +32,7 @@ fn nested_transactions_left_open_after_ddl_are_reported_and_the_session_survives
 /// the `ROLLBACK`, but still accepts a prepared `KILL`.
 #[test]
 fn a_rollback_that_the_accounts_limit_refuses_kills_the_session_and_frees_the_lock() {
-    let (name, account, table) = (fresh("limited_account"), fresh("u"), fresh("t"));
+    let (name, account, table) = (unique_name("limited_account"), unique_name("u"), unique_name("t"));
     assert!(server().pid().is_some(), "unset DATABASE_URL: this test makes an account");
     let limit = "WITH MAX_QUERIES_PER_HOUR 60";
     connect()
@@ -44,7 +44,7 @@ fn a_rollback_that_the_accounts_limit_refuses_kills_the_session_and_frees_the_lo
     let mut url = Url::parse(server().url()).unwrap();
     url.set_username(&account).unwrap();
     let mut conn = DbConnection::establish(url.as_str()).unwrap();
-    let outcome: Outcome<_> = conn.with_named_lock(&*name, SOON, |conn| {
+    let outcome: Outcome<_> = conn.with_named_lock(&*name, AMPLE_TIME, |conn| {
         begin(conn)?;
         conn.batch_execute(&format!("INSERT INTO {table} VALUES (1)"))?;
         (0..60).find(|_| conn.batch_execute("DO 0").is_err()).expect("the limit of the account");

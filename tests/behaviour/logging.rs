@@ -4,14 +4,14 @@ use diesel::result::Error;
 use diesel_named_lock::{NamedLockError, NamedLockExt};
 use log::Level;
 
-use testkit::{logged::logged, world::*};
+use testkit::{common::*, logged::logged};
 
 #[test]
 fn acquired_and_released_are_logged_at_debug_with_their_times_and_the_connection() {
-    let (mut conn, name) = (connect(), fresh("log"));
+    let (mut conn, name) = (connect(), unique_name("log"));
     let own_id = id(&mut conn);
     let entries = logged(|| {
-        conn.with_named_lock(&name, SOON, |_| Ok::<_, NamedLockError>(())).unwrap();
+        conn.with_named_lock(&name, AMPLE_TIME, |_| Ok::<_, NamedLockError>(())).unwrap();
     });
     let [acquired, released] = entries.as_slice() else { panic!("{entries:?}") };
     assert_eq!((acquired.level, released.level), (Level::Debug, Level::Debug));
@@ -27,9 +27,9 @@ fn acquired_and_released_are_logged_at_debug_with_their_times_and_the_connection
 
 #[test]
 fn a_lock_error_hidden_by_the_closures_error_is_logged_at_warn() {
-    let (mut conn, name) = (connect(), fresh("log_hidden"));
+    let (mut conn, name) = (connect(), unique_name("log_hidden"));
     let entries = logged(|| {
-        let outcome: Result<(), NamedLockError> = conn.with_named_lock(&name, SOON, |conn| {
+        let outcome: Result<(), NamedLockError> = conn.with_named_lock(&name, AMPLE_TIME, |conn| {
             release_lock(conn, &name);
             Err(Error::NotFound.into())
         });
@@ -41,9 +41,9 @@ fn a_lock_error_hidden_by_the_closures_error_is_logged_at_warn() {
 
 #[test]
 fn a_lost_lock_and_a_transaction_left_open_are_both_logged_at_warn() {
-    let (mut conn, name) = (connect(), fresh("log_left_open"));
+    let (mut conn, name) = (connect(), unique_name("log_left_open"));
     let entries = logged(|| {
-        let outcome: Result<(), NamedLockError> = conn.with_named_lock(&name, SOON, |conn| {
+        let outcome: Result<(), NamedLockError> = conn.with_named_lock(&name, AMPLE_TIME, |conn| {
             release_lock(conn, &name);
             Ok(begin(conn)?)
         });
@@ -57,10 +57,10 @@ fn a_lost_lock_and_a_transaction_left_open_are_both_logged_at_warn() {
 
 #[test]
 fn a_lost_lock_logs_exactly_one_warning() {
-    let (mut conn, name) = (connect(), fresh("log_marked"));
+    let (mut conn, name) = (connect(), unique_name("log_marked"));
     let own_id = id(&mut conn);
     let entries = logged(|| {
-        let outcome: Result<(), NamedLockError> = conn.with_named_lock(&name, SOON, |_| {
+        let outcome: Result<(), NamedLockError> = conn.with_named_lock(&name, AMPLE_TIME, |_| {
             kill(own_id);
             wait_until("the killed session to be gone", || !is_alive(own_id));
             Ok(())
@@ -74,7 +74,7 @@ fn a_lost_lock_logs_exactly_one_warning() {
 
 #[test]
 fn trying_a_busy_lock_logs_no_warning() {
-    let (mut conn, name) = (connect(), fresh("log_busy"));
+    let (mut conn, name) = (connect(), unique_name("log_busy"));
     let _elsewhere = hold_elsewhere(&name);
     let entries = logged(|| {
         let outcome: Result<Option<()>, NamedLockError> = conn.try_with_named_lock(&name, |_| Ok(()));

@@ -14,19 +14,19 @@ use test_server::Server;
 
 use testkit::{
     backend::DbConnection,
-    clusters::{connect_to, side_by_side},
+    clusters::{connect_to, in_parallel},
+    common::*,
     logged::logged,
-    world::*,
 };
 
 type Outcome<T> = Result<T, NamedLockError>;
 
 #[test]
 fn a_session_killed_in_the_closure_returns_lost_and_the_pool_replaces_it() {
-    let (pool, name) = (pool_of_one(), fresh("killed"));
+    let (pool, name) = (pool_of_one(), unique_name("killed"));
     let mut conn = pool.get().unwrap();
     let own_id = id(&mut conn);
-    let outcome: Outcome<_> = conn.with_named_lock(&name, SOON, |_| {
+    let outcome: Outcome<_> = conn.with_named_lock(&name, AMPLE_TIME, |_| {
         kill(own_id);
         wait_until("the killed session to be gone", || !is_alive(own_id));
         Ok("precious")
@@ -47,10 +47,10 @@ fn a_session_killed_in_the_closure_returns_lost_and_the_pool_replaces_it() {
 /// though there is no pool to close the connection.
 #[test]
 fn a_server_that_prepares_no_more_statements_can_still_kill_the_session() {
-    let (server, name) = (Server::start(server().product()).expect("a server of its own"), fresh("not_prepared"));
+    let (server, name) = (Server::start(server().product()).expect("a server of its own"), unique_name("not_prepared"));
     let (mut conn, mut admin) = (connect_to(&server), connect_to(&server));
     let outcome: Outcome<()> =
-        conn.with_named_lock(&name, SOON, |_| Ok(admin.batch_execute("SET GLOBAL max_prepared_stmt_count = 0")?));
+        conn.with_named_lock(&name, AMPLE_TIME, |_| Ok(admin.batch_execute("SET GLOBAL max_prepared_stmt_count = 0")?));
     assert!(matches!(outcome, Err(NamedLockError::Lost { source: Some(_), .. })), "{outcome:?}");
     admin.batch_execute("SET GLOBAL max_prepared_stmt_count = 1000").unwrap();
     wait_until("the lock to be free", || get_lock(&mut admin, &name, 0) == Some(1));
@@ -58,7 +58,7 @@ fn a_server_that_prepares_no_more_statements_can_still_kill_the_session() {
 
 #[test]
 fn the_section_method_returns_the_closures_value_although_the_session_was_killed() {
-    let (mut conn, name) = (connect(), fresh("killed_value"));
+    let (mut conn, name) = (connect(), unique_name("killed_value"));
     let own_id = id(&mut conn);
     let section = NamedLock::new(&name).unwrap().section(&mut conn, |_| {
         kill(own_id);
@@ -72,9 +72,9 @@ fn the_section_method_returns_the_closures_value_although_the_session_was_killed
 
 #[test]
 fn the_closures_error_takes_precedence_over_a_lost_lock() {
-    let (pool, name) = (pool_of_one(), fresh("killed_err"));
+    let (pool, name) = (pool_of_one(), unique_name("killed_err"));
     let mut conn = pool.get().unwrap();
-    let outcome: Outcome<()> = conn.with_named_lock(&name, SOON, |conn| {
+    let outcome: Outcome<()> = conn.with_named_lock(&name, AMPLE_TIME, |conn| {
         kill(id(conn));
         loop {
             sql_query("SELECT 1").execute(conn)?;
@@ -88,10 +88,10 @@ fn the_closures_error_takes_precedence_over_a_lost_lock() {
 
 #[test]
 fn a_session_killed_with_a_transaction_open_returns_lost() {
-    let (pool, name) = (pool_of_one(), fresh("killed_tx"));
+    let (pool, name) = (pool_of_one(), unique_name("killed_tx"));
     let mut conn = pool.get().unwrap();
     let own_id = id(&mut conn);
-    let outcome: Outcome<_> = conn.with_named_lock(&name, SOON, |conn| {
+    let outcome: Outcome<_> = conn.with_named_lock(&name, AMPLE_TIME, |conn| {
         begin(conn)?;
         kill(own_id);
         wait_until("the killed session to be gone", || !is_alive(own_id));
@@ -105,10 +105,10 @@ fn a_session_killed_with_a_transaction_open_returns_lost() {
 
 #[test]
 fn a_panic_after_the_session_was_killed_is_resumed() {
-    let (pool, name) = (pool_of_one(), fresh("killed_panic"));
+    let (pool, name) = (pool_of_one(), unique_name("killed_panic"));
     let mut conn = pool.get().unwrap();
     let unwound = catch_unwind(AssertUnwindSafe(|| {
-        let _: Outcome<()> = conn.with_named_lock(&name, SOON, |conn| {
+        let _: Outcome<()> = conn.with_named_lock(&name, AMPLE_TIME, |conn| {
             kill(id(conn));
             panic_on_purpose()
         });
@@ -121,10 +121,10 @@ fn a_panic_after_the_session_was_killed_is_resumed() {
 
 #[test]
 fn releasing_the_lock_with_raw_sql_returns_lost_and_keeps_the_session() {
-    let (pool, name) = (pool_of_one(), fresh("self_released"));
+    let (pool, name) = (pool_of_one(), unique_name("self_released"));
     let mut conn = pool.get().unwrap();
     let before = id(&mut conn);
-    let outcome: Outcome<_> = conn.with_named_lock(&name, SOON, |conn| Ok(release_lock(conn, &name)));
+    let outcome: Outcome<_> = conn.with_named_lock(&name, AMPLE_TIME, |conn| Ok(release_lock(conn, &name)));
     assert!(matches!(outcome, Err(NamedLockError::Lost { source: None, .. })), "{outcome:?}");
     assert_free(&name);
     drop(conn);
@@ -134,9 +134,9 @@ fn releasing_the_lock_with_raw_sql_returns_lost_and_keeps_the_session() {
 
 #[test]
 fn a_lock_taken_over_by_another_session_is_reported_lost_and_not_released() {
-    let (mut conn, name) = (connect(), fresh("stolen"));
+    let (mut conn, name) = (connect(), unique_name("stolen"));
     let mut new_holder = connect();
-    let outcome: Outcome<_> = conn.with_named_lock(&name, SOON, |conn| {
+    let outcome: Outcome<_> = conn.with_named_lock(&name, AMPLE_TIME, |conn| {
         release_lock(conn, &name);
         Ok(get_lock(&mut new_holder, &name, 0))
     });
@@ -146,11 +146,11 @@ fn a_lock_taken_over_by_another_session_is_reported_lost_and_not_released() {
 
 #[test]
 fn a_connection_swap_is_reported_and_the_swapped_out_session_is_killed() {
-    let (pool, name) = (pool_of_one(), fresh("swapped"));
+    let (pool, name) = (pool_of_one(), unique_name("swapped"));
     let mut conn = pool.get().unwrap();
     let mut other = connect();
     let (own_id, other_id) = (id(&mut conn), id(&mut other));
-    let outcome: Outcome<_> = conn.with_named_lock(&name, SOON, |conn| {
+    let outcome: Outcome<_> = conn.with_named_lock(&name, AMPLE_TIME, |conn| {
         mem::swap(&mut **conn, &mut other);
         Ok(())
     });
@@ -167,9 +167,9 @@ fn a_connection_swap_is_reported_and_the_swapped_out_session_is_killed() {
 
 #[test]
 fn a_connection_replaced_in_the_closure_is_reported() {
-    let (pool, name) = (pool_of_one(), fresh("replaced"));
+    let (pool, name) = (pool_of_one(), unique_name("replaced"));
     let mut conn = pool.get().unwrap();
-    let outcome: Outcome<_> = conn.with_named_lock(&name, SOON, |conn| {
+    let outcome: Outcome<_> = conn.with_named_lock(&name, AMPLE_TIME, |conn| {
         **conn = connect();
         wait_until("the session that was replaced to end", || holder(&name).is_none());
         Ok(())
@@ -185,14 +185,14 @@ fn a_connection_replaced_in_the_closure_is_reported() {
 
 #[test]
 fn a_swapped_in_connection_keeps_its_own_transaction_and_its_own_locks() {
-    let (mut conn, name, table) = (connect(), fresh("swapped_tx"), fresh("t"));
+    let (mut conn, name, table) = (connect(), unique_name("swapped_tx"), unique_name("t"));
     sql_query(format!("CREATE TABLE {table} (a INT) ENGINE = InnoDB")).execute(&mut conn).unwrap();
     let mut other = connect();
-    let others_lock = fresh("others");
+    let others_lock = unique_name("others");
     assert_eq!(get_lock(&mut other, &others_lock, 0), Some(1));
     begin(&mut other).unwrap();
     sql_query(format!("INSERT INTO {table} VALUES (1)")).execute(&mut other).unwrap();
-    let outcome: Outcome<_> = conn.with_named_lock(&name, SOON, |conn| {
+    let outcome: Outcome<_> = conn.with_named_lock(&name, AMPLE_TIME, |conn| {
         mem::swap(conn, &mut other);
         Ok(())
     });
@@ -205,9 +205,9 @@ fn a_swapped_in_connection_keeps_its_own_transaction_and_its_own_locks() {
 #[test]
 fn a_connection_marked_as_broken_is_refused_before_the_closure_runs() {
     use diesel::connection::{AnsiTransactionManager, TransactionManager};
-    let (mut conn, name) = (connect(), fresh("broken"));
+    let (mut conn, name) = (connect(), unique_name("broken"));
     AnsiTransactionManager::transaction_manager_status_mut(&mut conn).set_in_error();
-    let outcome: Outcome<()> = conn.with_named_lock(&name, SOON, |_| unreachable!("refused"));
+    let outcome: Outcome<()> = conn.with_named_lock(&name, AMPLE_TIME, |_| unreachable!("refused"));
     assert!(matches!(outcome, Err(NamedLockError::Broken { .. })), "{outcome:?}");
     assert!(outcome.unwrap_err().is_transient(), "another connection will do");
     assert_free(&name);
@@ -215,7 +215,7 @@ fn a_connection_marked_as_broken_is_refused_before_the_closure_runs() {
 
 #[test]
 fn a_dead_connection_returns_broken_and_the_pool_replaces_it() {
-    let (pool, name) = (pool_of_one(), fresh("gone"));
+    let (pool, name) = (pool_of_one(), unique_name("gone"));
     let plain = NamedLock::new(&name).unwrap();
     for lock in [plain.clone(), plain.clone().timeout(Duration::from_millis(1)), plain.reentrant()] {
         let mut conn = pool.get().unwrap();
@@ -231,10 +231,10 @@ fn a_dead_connection_returns_broken_and_the_pool_replaces_it() {
 
 #[test]
 fn a_swapped_out_session_that_no_longer_holds_the_lock_is_not_killed() {
-    let (mut conn, name) = (connect(), fresh("swapped_innocent"));
+    let (mut conn, name) = (connect(), unique_name("swapped_innocent"));
     let mut other = connect();
     let own_id = id(&mut conn);
-    let outcome: Outcome<_> = conn.with_named_lock(&name, SOON, |conn| {
+    let outcome: Outcome<_> = conn.with_named_lock(&name, AMPLE_TIME, |conn| {
         release_lock(conn, &name);
         mem::swap(conn, &mut other);
         Ok(())
@@ -248,15 +248,15 @@ fn a_swapped_out_session_that_no_longer_holds_the_lock_is_not_killed() {
 fn swapping_in_a_connection_to_another_server_kills_no_session_there() {
     // The loop below reconnects until both servers have assigned the same connection id. Two new servers keep that loop
     // short, however many connections other tests have made.
-    let [here, there] = side_by_side(|_| Server::start(server().product()).expect("a server of its own"));
-    let (mut conn, mut unrelated, name) = (connect_to(&here), connect_to(&there), fresh("swapped_server"));
+    let [here, there] = in_parallel(|_| Server::start(server().product()).expect("a server of its own"));
+    let (mut conn, mut unrelated, name) = (connect_to(&here), connect_to(&there), unique_name("swapped_server"));
     while id(&mut conn) != id(&mut unrelated) {
         match id(&mut conn) < id(&mut unrelated) {
             true => conn = connect_to(&here),
             false => unrelated = connect_to(&there),
         }
     }
-    let outcome: Outcome<_> = conn.with_named_lock(&name, SOON, |conn| {
+    let outcome: Outcome<_> = conn.with_named_lock(&name, AMPLE_TIME, |conn| {
         *conn = connect_to(&there);
         Ok(())
     });
@@ -271,7 +271,7 @@ fn swapping_in_a_connection_to_another_server_kills_no_session_there() {
 
 #[test]
 fn a_swap_in_a_re_entrant_section_is_reported_and_leaves_the_outer_lock_held() {
-    let (mut conn, name) = (connect(), fresh("swapped_reentrant"));
+    let (mut conn, name) = (connect(), unique_name("swapped_reentrant"));
     let mut other = connect();
     let own_id = id(&mut conn);
     assert_eq!(get_lock(&mut conn, &name, 0), Some(1));
@@ -285,8 +285,8 @@ fn a_swap_in_a_re_entrant_section_is_reported_and_leaves_the_outer_lock_held() {
 
 #[test]
 fn the_connection_stays_usable_after_a_lost_lock_with_a_transaction_left_open() {
-    let (mut conn, name) = (connect(), fresh("lost_and_open"));
-    let outcome: Outcome<_> = conn.with_named_lock(&name, SOON, |conn| {
+    let (mut conn, name) = (connect(), unique_name("lost_and_open"));
+    let outcome: Outcome<_> = conn.with_named_lock(&name, AMPLE_TIME, |conn| {
         begin(conn)?;
         Ok(release_lock(conn, &name))
     });
@@ -297,8 +297,8 @@ fn the_connection_stays_usable_after_a_lost_lock_with_a_transaction_left_open() 
 /// Diesel's own `transaction` would return the error of the failed `ROLLBACK` instead.
 #[test]
 fn the_closures_error_takes_precedence_over_a_failed_rollback() {
-    let name = fresh("killed_and_failed");
-    let outcome: Outcome<()> = connect().with_named_lock_transaction(&name, SOON, |conn| {
+    let name = unique_name("killed_and_failed");
+    let outcome: Outcome<()> = connect().with_named_lock_transaction(&name, AMPLE_TIME, |conn| {
         let own_id = id(conn);
         kill(own_id);
         wait_until("the killed session to be gone", || !is_alive(own_id));
@@ -312,7 +312,7 @@ fn the_closures_error_takes_precedence_over_a_failed_rollback() {
 /// `section` returns both errors.
 #[test]
 fn a_loss_hidden_by_a_failed_commit_is_logged_once_and_reported_by_section() {
-    let name = fresh("killed_in_transaction");
+    let name = unique_name("killed_in_transaction");
     let work = |conn: &mut DbConnection| -> Outcome<()> {
         let own_id = id(conn);
         kill(own_id);
@@ -320,13 +320,13 @@ fn a_loss_hidden_by_a_failed_commit_is_logged_once_and_reported_by_section() {
         Ok(())
     };
     let entries = logged(|| {
-        let outcome = connect().with_named_lock_transaction(&name, SOON, work);
+        let outcome = connect().with_named_lock_transaction(&name, AMPLE_TIME, work);
         assert!(matches!(outcome, Err(NamedLockError::Database(_))), "{outcome:?}");
     });
     let warnings: Vec<_> = entries.iter().filter(|entry| entry.level == Level::Warn).collect();
     assert!(matches!(warnings.as_slice(), [warning] if warning.text.contains("was lost")), "{entries:?}");
 
-    let lock = NamedLock::new(&name).unwrap().timeout(SOON);
+    let lock = NamedLock::new(&name).unwrap().timeout(AMPLE_TIME);
     let section = lock.section(&mut connect(), |conn| conn.transaction(work)).unwrap();
     assert!(matches!(section.value, Err(NamedLockError::Database(_))), "{:?}", section.value);
     assert!(matches!(section.error, Some(NamedLockError::Lost { .. })), "{:?}", section.error);

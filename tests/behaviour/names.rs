@@ -9,7 +9,7 @@ use proptest::{
     test_runner::{Config, TestRunner},
 };
 
-use testkit::world::*;
+use testkit::common::*;
 
 /// Runs `test` on `cases` values from `strategy`. The closure can capture connections, which all cases then share.
 fn for_all<S: Strategy>(cases: u32, strategy: S, test: impl Fn(S::Value) -> Result<(), TestCaseError>) {
@@ -36,7 +36,7 @@ fn every_valid_name_locks_that_same_name_on_the_server() {
     for_all(400, text().prop_filter("valid", |text| LockName::new(text.as_str()).is_ok()), |text| {
         let (mut ours, mut theirs) = (ours.borrow_mut(), theirs.borrow_mut());
         let outcome: Result<_, NamedLockError> =
-            ours.with_named_lock(&text, SOON, |_| Ok((holder(&text), get_lock(&mut *theirs, &text, 0))));
+            ours.with_named_lock(&text, AMPLE_TIME, |_| Ok((holder(&text), get_lock(&mut *theirs, &text, 0))));
         let (holder_inside, by_hand) = outcome.map_err(|error| TestCaseError::fail(error.to_string()))?;
         prop_assert_eq!(holder_inside, Some(id(&mut *ours)), "the server does not know it by the name given");
         prop_assert_eq!(by_hand, Some(0), "another program gets the lock of the same name");
@@ -65,17 +65,17 @@ fn bad_names_are_refused_before_any_io() {
     wait_until("the killed session to be gone", || !is_alive(own_id));
     let too_long = "x".repeat(65);
     for bad in ["", &too_long, "lock🔒", "nul\0"] {
-        let outcome: Result<(), NamedLockError> = conn.with_named_lock(bad, SOON, |_| unreachable!("refused"));
+        let outcome: Result<(), NamedLockError> = conn.with_named_lock(bad, AMPLE_TIME, |_| unreachable!("refused"));
         assert!(matches!(outcome, Err(NamedLockError::InvalidName(_))), "{bad:?}: {outcome:?}");
     }
 }
 
 #[test]
 fn bad_names_leave_the_connection_usable() {
-    let (mut conn, name) = (connect(), fresh("usable"));
+    let (mut conn, name) = (connect(), unique_name("usable"));
     let refused: Result<(), NamedLockError> = conn.with_named_lock("", Duration::MAX, |_| unreachable!("refused"));
     assert!(refused.is_err());
-    let outcome: Result<_, NamedLockError> = conn.with_named_lock(&name, SOON, |conn| Ok(id(conn)));
+    let outcome: Result<_, NamedLockError> = conn.with_named_lock(&name, AMPLE_TIME, |conn| Ok(id(conn)));
     outcome.unwrap();
 }
 
@@ -83,7 +83,7 @@ fn bad_names_leave_the_connection_usable() {
 fn the_longest_names_are_accepted_by_the_server() {
     let mut conn = connect();
     for longest in ["x".repeat(64), "€".repeat(64), "\u{FFFF}".repeat(64)] {
-        let outcome: Result<_, NamedLockError> = conn.with_named_lock(&longest, SOON, |_| Ok(()));
+        let outcome: Result<_, NamedLockError> = conn.with_named_lock(&longest, AMPLE_TIME, |_| Ok(()));
         outcome.unwrap();
     }
 }
@@ -146,7 +146,7 @@ fn texts_that_differ_never_share_a_lock_once_hashed() {
         let (mut ours, mut theirs) = (ours.borrow_mut(), theirs.borrow_mut());
         let (a, b) = (LockName::hashed(&one), LockName::hashed(&other));
         let outcome: Result<_, NamedLockError> =
-            ours.with_named_lock(&a, SOON, |_| theirs.try_with_named_lock(&b, |_| Ok::<_, NamedLockError>(())));
+            ours.with_named_lock(&a, AMPLE_TIME, |_| theirs.try_with_named_lock(&b, |_| Ok::<_, NamedLockError>(())));
         let both_held = outcome.map_err(|error| TestCaseError::fail(error.to_string()))?.is_some();
         prop_assert_eq!(both_held, one != other, "{} and {}", a, b);
         Ok(())
@@ -185,14 +185,14 @@ fn names_can_be_given_as_any_kind_of_text() {
 
 #[test]
 fn with_named_lock_accepts_str_string_and_lock_name() {
-    let (mut conn, name) = (connect(), fresh("kinds"));
+    let (mut conn, name) = (connect(), unique_name("kinds"));
     let checked = LockName::new(name.as_str()).unwrap();
     let outcomes: [Result<Option<u64>, NamedLockError>; 5] = [
-        conn.with_named_lock(name.as_str(), SOON, |_| Ok(holder(&name))),
-        conn.with_named_lock(name.clone(), SOON, |_| Ok(holder(&name))),
-        conn.with_named_lock(&name, SOON, |_| Ok(holder(&name))),
-        conn.with_named_lock(&checked, SOON, |_| Ok(holder(&name))),
-        conn.with_named_lock(checked.clone(), SOON, |_| Ok(holder(&name))),
+        conn.with_named_lock(name.as_str(), AMPLE_TIME, |_| Ok(holder(&name))),
+        conn.with_named_lock(name.clone(), AMPLE_TIME, |_| Ok(holder(&name))),
+        conn.with_named_lock(&name, AMPLE_TIME, |_| Ok(holder(&name))),
+        conn.with_named_lock(&checked, AMPLE_TIME, |_| Ok(holder(&name))),
+        conn.with_named_lock(checked.clone(), AMPLE_TIME, |_| Ok(holder(&name))),
     ];
     let own_id = id(&mut conn);
     for outcome in outcomes {
@@ -217,7 +217,8 @@ const LETTERS: [&str; 3] = ["käse", "ソ能表", "縗\\'"];
 /// Returns two locks. The first has only `name`. The second has another name as well, so it uses the statements that
 /// handle several names at once.
 fn locks_of(name: &str) -> [NamedLock; 2] {
-    [NamedLock::new(name), NamedLock::all_of([name, &fresh("with")])].map(|lock| lock.unwrap().timeout(SOON))
+    [NamedLock::new(name), NamedLock::all_of([name, &unique_name("with")])]
+        .map(|lock| lock.unwrap().timeout(AMPLE_TIME))
 }
 
 /// If the name's meaning depended on the character set, the release would target a different lock, and the connection
@@ -225,7 +226,7 @@ fn locks_of(name: &str) -> [NamedLock; 2] {
 #[test]
 fn the_lock_is_released_after_the_closure_changes_the_character_set() {
     for (charset, letters) in CHARACTER_SETS.iter().flat_map(|charset| LETTERS.map(|letters| (charset, letters))) {
-        let (pool, name) = (pool_of_one(), fresh(letters));
+        let (pool, name) = (pool_of_one(), unique_name(letters));
         for lock in locks_of(&name) {
             let mut conn = pool.get().unwrap();
             conn.batch_execute("SET NAMES utf8mb4").unwrap();
@@ -245,10 +246,10 @@ fn the_lock_is_released_after_the_closure_changes_the_character_set() {
 #[test]
 fn sessions_with_different_character_sets_share_the_same_lock() {
     for (charset, letters) in CHARACTER_SETS.iter().flat_map(|charset| LETTERS.map(|letters| (charset, letters))) {
-        let (mut one, mut other, name) = (connect(), connect(), fresh(letters));
+        let (mut one, mut other, name) = (connect(), connect(), unique_name(letters));
         other.batch_execute(&format!("SET {charset}")).unwrap();
         for lock in locks_of(&name) {
-            let inner: Result<_, NamedLockError> = one.with_named_lock(&name, SOON, |_| {
+            let inner: Result<_, NamedLockError> = one.with_named_lock(&name, AMPLE_TIME, |_| {
                 let inner: Result<(), NamedLockError> = lock.clone().no_wait().run(&mut other, |_| Ok(()));
                 Ok(inner)
             });

@@ -15,10 +15,10 @@ use diesel::{
 };
 use diesel_named_lock::{NamedLock, NamedLockError, NamedLockExt};
 
-use testkit::{backend::DbConnection, world::*};
+use testkit::{backend::DbConnection, common::*};
 
 fn create_counter_table() -> String {
-    let table = fresh("trouble");
+    let table = unique_name("trouble");
     connect()
         .batch_execute(&format!(
             "CREATE TABLE {table} (n INT NOT NULL) ENGINE = InnoDB; INSERT INTO {table} VALUES (5)"
@@ -35,7 +35,7 @@ fn read(conn: &mut DbConnection, table: &str) -> Option<i64> {
 /// different error variants to distinguish it from a busy named lock.
 #[test]
 fn row_lock_timeouts_and_named_lock_timeouts_are_different_errors() {
-    let (table, name) = (create_counter_table(), fresh("told_apart"));
+    let (table, name) = (create_counter_table(), unique_name("told_apart"));
     let mut other = connect();
     other.batch_execute(&format!("BEGIN; UPDATE {table} SET n = 6")).unwrap();
     let mut conn = connect();
@@ -73,12 +73,12 @@ fn row_lock_timeouts_and_named_lock_timeouts_are_different_errors() {
 /// before it.
 #[test]
 fn a_row_lock_timeout_rolls_back_the_sections_earlier_writes() {
-    let (free, taken, name) = (create_counter_table(), create_counter_table(), fresh("half"));
+    let (free, taken, name) = (create_counter_table(), create_counter_table(), unique_name("half"));
     let mut other = connect();
     other.batch_execute(&format!("BEGIN; UPDATE {taken} SET n = 6")).unwrap();
     let mut conn = connect();
     conn.batch_execute("SET innodb_lock_wait_timeout = 1").unwrap();
-    let outcome: Result<(), NamedLockError> = conn.with_named_lock_transaction(&name, SOON, |conn| {
+    let outcome: Result<(), NamedLockError> = conn.with_named_lock_transaction(&name, AMPLE_TIME, |conn| {
         sql_query(format!("UPDATE {free} SET n = 4")).execute(conn)?;
         sql_query(format!("UPDATE {taken} SET n = 4")).execute(conn)?;
         Ok(())
@@ -90,7 +90,7 @@ fn a_row_lock_timeout_rolls_back_the_sections_earlier_writes() {
 
 #[test]
 fn a_retry_with_backoff_sees_the_holder_and_eventually_gets_the_lock() {
-    let (pool, name) = (pool_of_one(), fresh("retry"));
+    let (pool, name) = (pool_of_one(), unique_name("retry"));
     let mut elsewhere = hold_elsewhere(&name);
     let id_elsewhere = elsewhere.id;
     let mut holders = Vec::new();
@@ -120,7 +120,7 @@ fn a_retry_with_backoff_sees_the_holder_and_eventually_gets_the_lock() {
 /// what the previous holder wrote.
 #[test]
 fn raw_get_lock_inside_a_transaction_reads_stale_data_and_a_section_there_is_refused() {
-    let (table, name) = (create_counter_table(), fresh("stale"));
+    let (table, name) = (create_counter_table(), unique_name("stale"));
     let mut conn = connect();
     conn.batch_execute("SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ").unwrap();
     let mut last_holder = hold_elsewhere(&name);
@@ -134,14 +134,15 @@ fn raw_get_lock_inside_a_transaction_reads_stale_data_and_a_section_there_is_ref
             assert_eq!(get_lock(conn, &name, 20), Some(1));
             let seen = read(conn, &table);
             assert_eq!(release_lock(conn, &name), Some(1));
-            let refused: Result<(), NamedLockError> = conn.with_named_lock(&name, SOON, |_| Ok(()));
+            let refused: Result<(), NamedLockError> = conn.with_named_lock(&name, AMPLE_TIME, |_| Ok(()));
             Ok::<_, Error>((seen, refused))
         })
         .unwrap();
     assert_eq!(seen, Some(5), "the lock was held, and what was read is older than it");
     assert!(matches!(refused, Err(NamedLockError::OpenTransaction { depth: 1, .. })), "{refused:?}");
 
-    let seen: Result<_, NamedLockError> = conn.with_named_lock_transaction(&name, SOON, |conn| Ok(read(conn, &table)));
+    let seen: Result<_, NamedLockError> =
+        conn.with_named_lock_transaction(&name, AMPLE_TIME, |conn| Ok(read(conn, &table)));
     assert_eq!(seen.unwrap(), Some(4));
 }
 
@@ -156,7 +157,7 @@ fn the_default_timeout_is_ten_seconds_and_not_forever() {
 
 #[test]
 fn kill_query_interrupts_wait_forever() {
-    let name = fresh("for_ever");
+    let name = unique_name("for_ever");
     let mut conn = connect();
     let own_id = id(&mut conn);
     let (sender, receiver) = mpsc::channel();
@@ -171,7 +172,7 @@ fn kill_query_interrupts_wait_forever() {
         });
         wait_until_waiting(own_id);
         kill_query(own_id);
-        let outcome = receiver.recv_timeout(SOON).expect("the wait to end");
+        let outcome = receiver.recv_timeout(AMPLE_TIME).expect("the wait to end");
         assert!(matches!(outcome, Err(NamedLockError::Interrupted { .. })), "{outcome:?}");
     });
 }

@@ -13,14 +13,14 @@ use diesel::{
 use diesel_named_lock::{NamedLock, NamedLockError, pool::NamedLockPool};
 use testkit::{
     backend::DbConnection,
+    common::*,
     database::{Database, database},
     interrupting::InterruptingProxy,
     round_trips::round_trips_of,
-    world::*,
 };
 
 fn lock() -> NamedLock {
-    NamedLock::new(fresh("prepared")).unwrap().timeout(SOON)
+    NamedLock::new(unique_name("prepared")).unwrap().timeout(AMPLE_TIME)
 }
 
 /// Runs `scenario` once without and once with `prepared_transaction`, each time with a new, empty table `t`.

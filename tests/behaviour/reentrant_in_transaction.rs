@@ -9,9 +9,9 @@ use diesel_named_lock::{
 };
 use testkit::{
     backend::DbConnection,
+    common::*,
     database::{Database, database},
     interrupting::InterruptingProxy,
-    world::*,
 };
 
 type Outcome = Result<(), NamedLockError>;
@@ -19,7 +19,7 @@ type Outcome = Result<(), NamedLockError>;
 fn sales_table_and_lock() -> (Database, NamedLock) {
     let database = database();
     database.connect().batch_execute("CREATE TABLE sales (n INT)").unwrap();
-    (database, NamedLock::new(fresh("sales")).unwrap().reentrant())
+    (database, NamedLock::new(unique_name("sales")).unwrap().reentrant())
 }
 
 fn insert_sale(conn: &mut DbConnection, n: i32) -> Outcome {
@@ -32,13 +32,13 @@ fn committed(database: &Database) -> Vec<i32> {
 
 #[test]
 fn inner_sections_of_each_kind_neither_commit_nor_release() {
-    let ((database, one), shared) = (sales_table_and_lock(), SharedLock::new(fresh("shared")).unwrap());
+    let ((database, one), shared) = (sales_table_and_lock(), SharedLock::new(unique_name("shared")).unwrap());
     let kinds = [
         one.clone().prepared_transaction(),
         one.clone().idle_limit(PATIENCE),
         one,
-        NamedLock::all_of([fresh("a"), fresh("b")]).unwrap(),
-        Permits::new(fresh("permits"), 2).unwrap().permit(),
+        NamedLock::all_of([unique_name("a"), unique_name("b")]).unwrap(),
+        Permits::new(unique_name("permits"), 2).unwrap().permit(),
         shared.shared(),
         shared.exclusive(),
     ];
@@ -108,7 +108,7 @@ fn an_inner_savepoint_left_open_is_not_committed_if_its_rollback_is_interrupted(
 
 #[test]
 fn a_lock_with_any_name_not_yet_held_is_refused_and_the_transaction_continues() {
-    let ((database, lock), new) = (sales_table_and_lock(), fresh("unheld"));
+    let ((database, lock), new) = (sales_table_and_lock(), unique_name("unheld"));
     let others = [
         NamedLock::new(&new).unwrap(),
         NamedLock::all_of([lock.names()[0].to_string(), new.clone()]).unwrap(),

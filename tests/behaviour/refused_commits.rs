@@ -6,9 +6,9 @@ use diesel_named_lock::{NamedLock, pool::NamedLockPool};
 use testkit::{
     backend::DbConnection,
     clusters::{connect_to, start},
+    common::*,
     database::database,
     interrupting::InterruptingProxy,
-    world::*,
 };
 
 /// Runs three transactions on a `NamedLockGuard`, and three on the guard of a `NamedLockPool`. Each transaction inserts
@@ -19,7 +19,7 @@ fn assert_only_the_first_fails(
     refuse: impl Fn(&mut DbConnection) -> QueryResult<()>,
     allow: impl Fn(),
 ) {
-    let lock = NamedLock::new(fresh("refused")).unwrap();
+    let lock = NamedLock::new(unique_name("refused")).unwrap();
     let work = |conn: &mut DbConnection, call| {
         conn.batch_execute(&format!("INSERT INTO written VALUES ({call})"))?;
         if call == 1 { refuse(conn) } else { Ok(()) }

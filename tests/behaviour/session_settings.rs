@@ -9,7 +9,7 @@ use std::{
 use diesel::{connection::SimpleConnection, prelude::*};
 use diesel_named_lock::{NamedLock, NamedLockError, NamedLockExt};
 
-use testkit::{backend::DbConnection, interrupting::InterruptingProxy, world::*};
+use testkit::{backend::DbConnection, common::*, interrupting::InterruptingProxy};
 
 type Outcome<T> = Result<T, NamedLockError>;
 
@@ -31,11 +31,11 @@ fn with_variable(variable: &str, section: impl FnOnce(&mut DbConnection)) {
 
 #[test]
 fn sections_work_with_sql_select_limit_zero() {
-    let (name, other) = (fresh("no_rows"), fresh("no_rows_too"));
+    let (name, other) = (unique_name("no_rows"), unique_name("no_rows_too"));
     with_variable("sql_select_limit = 0", |conn| {
-        let lock = NamedLock::new(&*name).unwrap().timeout(SOON);
+        let lock = NamedLock::new(&*name).unwrap().timeout(AMPLE_TIME);
         let both = NamedLock::all_of([&*name, &*other]).unwrap().timeout(SHORT_TIMEOUT);
-        for lock in [lock.clone(), lock.clone().timeout(SHORT_TIMEOUT), lock.idle_limit(SOON).reentrant(), both] {
+        for lock in [lock.clone(), lock.clone().timeout(SHORT_TIMEOUT), lock.idle_limit(AMPLE_TIME).reentrant(), both] {
             let outcome: Outcome<_> = lock.run(conn, |conn| conn.still_holds(&*name));
             assert!(matches!(outcome, Ok(true)), "{lock:?}: {outcome:?}");
         }
@@ -49,9 +49,9 @@ fn sections_work_with_sql_select_limit_zero() {
 
 #[test]
 fn a_section_succeeds_if_the_closure_sets_sql_select_limit_to_zero() {
-    let name = fresh("no_rows_set");
+    let name = unique_name("no_rows_set");
     let mut conn = connect();
-    let outcome: Outcome<_> = conn.with_named_lock(&*name, SOON, |conn| {
+    let outcome: Outcome<_> = conn.with_named_lock(&*name, AMPLE_TIME, |conn| {
         set(conn, "sql_select_limit = 0");
         Ok(())
     });
@@ -64,14 +64,17 @@ const PSEUDO_ID: &str = "pseudo_thread_id = 4000000000";
 
 #[test]
 fn a_session_with_a_pseudo_thread_id_is_refused_and_nothing_is_held() {
-    let name = fresh("pseudo");
+    let name = unique_name("pseudo");
     let mut conn = connect();
     let own_id = id(&mut conn);
     set(&mut conn, PSEUDO_ID);
-    let lock = NamedLock::new(&*name).unwrap().timeout(SOON);
-    for lock in
-        [lock.clone(), lock.clone().timeout(SHORT_TIMEOUT), lock.clone().reentrant(), lock.clone().idle_limit(SOON)]
-    {
+    let lock = NamedLock::new(&*name).unwrap().timeout(AMPLE_TIME);
+    for lock in [
+        lock.clone(),
+        lock.clone().timeout(SHORT_TIMEOUT),
+        lock.clone().reentrant(),
+        lock.clone().idle_limit(AMPLE_TIME),
+    ] {
         match lock.run(&mut conn, |_| -> Outcome<()> { unreachable!("refused") }) {
             Err(NamedLockError::PseudoThreadId { connection_id, pseudo_thread_id, .. }) => {
                 assert_eq!((connection_id.get(), pseudo_thread_id.get()), (own_id, 4_000_000_000), "{lock:?}");
@@ -86,10 +89,10 @@ fn a_session_with_a_pseudo_thread_id_is_refused_and_nothing_is_held() {
 
 #[test]
 fn a_section_that_is_refused_for_its_pseudo_thread_id_leaves_the_outer_lock_alone() {
-    let name = fresh("pseudo_outer");
+    let name = unique_name("pseudo_outer");
     let mut conn = connect();
     let own_id = id(&mut conn);
-    let outer: Outcome<_> = conn.with_named_lock(&*name, SOON, |conn| {
+    let outer: Outcome<_> = conn.with_named_lock(&*name, AMPLE_TIME, |conn| {
         set(conn, PSEUDO_ID);
         for lock in [NamedLock::new(&*name)?, NamedLock::new(&*name)?.reentrant()] {
             let inner = lock.run(conn, |_| -> Outcome<()> { unreachable!("refused") });
@@ -107,16 +110,16 @@ fn a_section_that_is_refused_for_its_pseudo_thread_id_leaves_the_outer_lock_alon
 #[test]
 fn a_closure_that_sets_a_pseudo_thread_id_succeeds_even_if_it_acquires_the_lock_again() {
     for takes_again in [false, true] {
-        let name = fresh("pseudo_set");
+        let name = unique_name("pseudo_set");
         let mut conn = connect();
         let own_id = id(&mut conn);
-        let outcome: Outcome<_> = conn.with_named_lock(&*name, SOON, |conn| {
+        let outcome: Outcome<_> = conn.with_named_lock(&*name, AMPLE_TIME, |conn| {
             set(conn, PSEUDO_ID);
             if takes_again {
                 assert_eq!(get_lock(conn, &name, 0), Some(1));
             }
             assert!(conn.still_holds(&*name)?);
-            assert!(!conn.still_holds(fresh("pseudo_free"))?);
+            assert!(!conn.still_holds(unique_name("pseudo_free"))?);
             Ok(())
         });
         assert!(outcome.is_ok(), "taken again: {takes_again}: {outcome:?}");
@@ -127,10 +130,10 @@ fn a_closure_that_sets_a_pseudo_thread_id_succeeds_even_if_it_acquires_the_lock_
 
 #[test]
 fn a_pseudo_thread_id_equal_to_another_sessions_id_kills_neither_session() {
-    let name = fresh("pseudo_other");
+    let name = unique_name("pseudo_other");
     let (mut conn, mut other) = (connect(), connect());
     let (own_id, other_id) = (id(&mut conn), id(&mut other));
-    let outcome: Outcome<_> = conn.with_named_lock(&*name, SOON, |conn| {
+    let outcome: Outcome<_> = conn.with_named_lock(&*name, AMPLE_TIME, |conn| {
         set(conn, &format!("pseudo_thread_id = {other_id}"));
         begin(conn)?;
         Ok(())
@@ -143,11 +146,11 @@ fn a_pseudo_thread_id_equal_to_another_sessions_id_kills_neither_session() {
 /// `CONNECTION_ID()` returns the `pseudo_thread_id`, so `KILL CONNECTION_ID()` would kill the wrong session here.
 #[test]
 fn a_session_with_a_pseudo_thread_id_kills_itself_and_not_the_session_with_that_id() {
-    let name = fresh("pseudo_killed");
+    let name = unique_name("pseudo_killed");
     let proxy = InterruptingProxy::to(server().tcp_url());
     let (mut conn, mut other) = (DbConnection::establish(proxy.url()).unwrap(), connect());
     let (own_id, other_id) = (id(&mut conn), id(&mut other));
-    let outcome: Outcome<_> = conn.with_named_lock(&*name, SOON, |conn| {
+    let outcome: Outcome<_> = conn.with_named_lock(&*name, AMPLE_TIME, |conn| {
         begin(conn)?;
         set(conn, &format!("pseudo_thread_id = {other_id}"));
         proxy.interrupt(u32::MAX, "ROLLBACK");
@@ -163,10 +166,10 @@ fn a_session_with_a_pseudo_thread_id_kills_itself_and_not_the_session_with_that_
 
 #[test]
 fn an_idle_limit_ends_with_its_section_whatever_the_pseudo_thread_id() {
-    let name = fresh("pseudo_limited");
+    let name = unique_name("pseudo_limited");
     let (mut conn, mut other) = (connect(), connect());
     let (own_id, other_id) = (id(&mut conn), id(&mut other));
-    let limited = NamedLock::new(&*name).unwrap().timeout(SOON).reentrant().idle_limit(SOON);
+    let limited = NamedLock::new(&*name).unwrap().timeout(AMPLE_TIME).reentrant().idle_limit(AMPLE_TIME);
     let timeout = "SELECT CAST(@@wait_timeout AS SIGNED) AS number";
     let before = number(&mut conn, timeout);
     let outcome: Outcome<_> = limited.run(&mut conn, |conn| {
@@ -186,7 +189,7 @@ fn an_idle_limit_ends_with_its_section_whatever_the_pseudo_thread_id() {
 
 #[test]
 fn a_timeout_is_reported_with_max_error_count_zero() {
-    let name = fresh("no_errors");
+    let name = unique_name("no_errors");
     let _elsewhere = hold_elsewhere(&name);
     with_variable("max_error_count = 0", |conn| {
         for timeout in [Duration::from_millis(300), Duration::from_secs(1)] {
@@ -203,7 +206,7 @@ fn a_timeout_is_reported_with_max_error_count_zero() {
 /// its SQLSTATE. MySQL's can be recognised only by its number (3058), so it is reported as `Interrupted`.
 #[test]
 fn a_deadlock_is_reported_as_a_transient_error_with_max_error_count_zero() {
-    let (a, b, both_hold) = (fresh("no_errors_a"), fresh("no_errors_b"), Barrier::new(2));
+    let (a, b, both_hold) = (unique_name("no_errors_a"), unique_name("no_errors_b"), Barrier::new(2));
     let (mut one, mut other) = (connect(), connect());
     for conn in [&mut one, &mut other] {
         set(conn, "max_error_count = 0");
@@ -211,17 +214,17 @@ fn a_deadlock_is_reported_as_a_transient_error_with_max_error_count_zero() {
     let id_of_one = id(&mut one);
     let outcomes = thread::scope(|scope| {
         let waits = scope.spawn(|| {
-            one.with_named_lock(&*a, SOON, |conn| {
+            one.with_named_lock(&*a, AMPLE_TIME, |conn| {
                 both_hold.wait();
-                conn.with_named_lock(&*b, SOON, |_| Outcome::Ok(()))
+                conn.with_named_lock(&*b, AMPLE_TIME, |_| Outcome::Ok(()))
             })
         });
-        let closes_the_deadlock = other.with_named_lock(&*b, SOON, |conn| {
+        let closes_the_deadlock = other.with_named_lock(&*b, AMPLE_TIME, |conn| {
             both_hold.wait();
             // Let the other session wait first. If both begin to wait at the same moment, the server may report a
             // deadlock to both.
             wait_until_waiting(id_of_one);
-            conn.with_named_lock(&*a, SOON, |_| Outcome::Ok(()))
+            conn.with_named_lock(&*a, AMPLE_TIME, |_| Outcome::Ok(()))
         });
         [waits.join().unwrap(), closes_the_deadlock]
     });
@@ -247,7 +250,7 @@ fn max_execution_time_does_not_shorten_any_wait() {
     if !is_mysql() {
         return skip("MySQL");
     }
-    let lock = |what| NamedLock::new(fresh(what)).unwrap();
+    let lock = |what| NamedLock::new(unique_name(what)).unwrap();
     for timeout in [Duration::from_millis(2300), Duration::from_secs(2)] {
         let lock = lock("limited").timeout(timeout);
         let _elsewhere = hold_elsewhere(lock.names()[0].as_str());
@@ -259,7 +262,7 @@ fn max_execution_time_does_not_shorten_any_wait() {
             }
         });
     }
-    for lock in [lock("limited_patient").timeout(SOON), lock("limited_forever").wait_forever()] {
+    for lock in [lock("limited_patient").timeout(AMPLE_TIME), lock("limited_forever").wait_forever()] {
         assert_granted_long_after_the_limit(&lock);
     }
 }
@@ -280,7 +283,7 @@ fn assert_granted_long_after_the_limit(lock: &NamedLock) {
             thread::sleep(2 * STATEMENT_LIMIT);
             assert!(end.try_recv().is_err(), "{lock:?}: the wait was cut short");
             drop(elsewhere);
-            let waited = end.recv_timeout(SOON).expect("the lock is granted");
+            let waited = end.recv_timeout(AMPLE_TIME).expect("the lock is granted");
             assert!(waited.is_ok_and(|waited| waited >= 2 * STATEMENT_LIMIT), "{lock:?}");
         });
     });

@@ -8,12 +8,12 @@ use std::{
 use diesel_named_lock::{InvalidName, LockName, NamedLock, NamedLockError};
 use proptest::prelude::*;
 
-use testkit::{backend::DbConnection, world::*};
+use testkit::{backend::DbConnection, common::*};
 
 type Outcome<T> = Result<T, NamedLockError>;
 
 fn three_names() -> [String; 3] {
-    let name = fresh("all");
+    let name = unique_name("all");
     ["a", "b", "c"].map(|letter| format!("{letter}_{name}"))
 }
 
@@ -177,7 +177,7 @@ fn sections_over_the_same_locks_in_any_order_never_deadlock() {
     thread::scope(|scope| {
         for order in orders {
             scope.spawn(move || {
-                let lock = NamedLock::all_of(order).unwrap().timeout(SOON);
+                let lock = NamedLock::all_of(order).unwrap().timeout(AMPLE_TIME);
                 let mut conn: DbConnection = connect();
                 for _ in 0..20 {
                     let outcome: Outcome<()> = lock.run(&mut conn, |_| Ok(()));

@@ -10,7 +10,7 @@ use std::{
 use diesel::connection::SimpleConnection;
 use diesel_named_lock::{LockName, NamedLock, NamedLockError};
 use scopeguard::guard;
-use testkit::{backend::DbConnection, world::*};
+use testkit::{backend::DbConnection, common::*};
 
 use testkit::round_trips::{round_trips_of, statement_counts};
 
@@ -18,12 +18,12 @@ type Outcome<T> = Result<T, NamedLockError>;
 
 /// Returns `count` unique names, in the order in which `all_of` acquires them.
 fn names(count: usize) -> Vec<String> {
-    let name = fresh("many");
+    let name = unique_name("many");
     (0..count).map(|index| format!("{index:03}_{name}")).collect()
 }
 
 fn lock(names: &[String]) -> NamedLock {
-    let lock = NamedLock::all_of(names).unwrap().timeout(SOON);
+    let lock = NamedLock::all_of(names).unwrap().timeout(AMPLE_TIME);
     assert_eq!(lock.names().iter().map(LockName::as_str).collect::<Vec<_>>(), names);
     lock
 }
@@ -60,7 +60,7 @@ fn each_batch_of_ten_locks_takes_one_round_trip_to_acquire_and_one_to_release() 
         let section = |conn: &mut DbConnection| lock(&names).run(conn, |_| Outcome::Ok(())).unwrap();
         // A last batch of one lock uses the single-lock statements, which differ for whole-second and fractional
         // timeouts. Prepare both variants before counting.
-        for timeout in [SOON, SOON + Duration::from_millis(500)] {
+        for timeout in [AMPLE_TIME, AMPLE_TIME + Duration::from_millis(500)] {
             lock(&names[..1]).timeout(timeout).run(&mut conn, |_| Outcome::Ok(())).unwrap();
         }
         section(&mut conn);
@@ -95,7 +95,7 @@ fn only_the_earlier_locks_are_held_while_waiting_for_a_busy_lock() {
                 let baseline = [statement_counts(&mut conn).0, statement_counts(&mut conn).0];
                 // The number of statements depends on whether the remaining timeout is fractional. The extra 999 ms
                 // keep it fractional, unless the first response takes almost a second.
-                let lock = lock(&names).timeout(SOON + Duration::from_millis(999));
+                let lock = lock(&names).timeout(AMPLE_TIME + Duration::from_millis(999));
                 let outcome: Outcome<_> = lock.run(&mut conn, |conn| Ok(statement_counts(conn).0));
                 outcome.unwrap() - baseline[1] - (baseline[1] - baseline[0])
             });

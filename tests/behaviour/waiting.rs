@@ -12,7 +12,7 @@ use std::{
 use diesel::Connection;
 use diesel_named_lock::{NamedLock, NamedLockError, NamedLockExt};
 
-use testkit::{hooks::before_each_statement, world::*};
+use testkit::{common::*, hooks::before_each_statement};
 
 type Outcome<T> = Result<T, NamedLockError>;
 
@@ -32,7 +32,7 @@ fn wait_for_timeout(name: &str, timeout: Duration) -> Duration {
 /// attempts may be later, because the machine may be busy.
 #[track_caller]
 fn assert_exact(timeout: Duration) {
-    let name = fresh("exact");
+    let name = unique_name("exact");
     let _elsewhere = hold_elsewhere(&name);
     wait_until("a timeout that is not late", || {
         let waited = wait_for_timeout(&name, timeout);
@@ -63,7 +63,7 @@ fn a_timeout_of_a_second_and_a_half_is_exact() {
 
 #[test]
 fn a_zero_timeout_tries_once_and_does_not_wait() {
-    let name = fresh("zero");
+    let name = unique_name("zero");
     let elsewhere = hold_elsewhere(&name);
     // Any one response may be slow on a busy machine, so retry until a fast one arrives.
     wait_until("a response at once", || wait_for_timeout(&name, Duration::ZERO) < Duration::from_secs(1));
@@ -75,7 +75,7 @@ fn a_zero_timeout_tries_once_and_does_not_wait() {
 
 #[test]
 fn try_gives_none_for_a_lock_held_elsewhere_and_the_value_for_a_free_one() {
-    let (mut conn, name) = (connect(), fresh("try"));
+    let (mut conn, name) = (connect(), unique_name("try"));
     let elsewhere = hold_elsewhere(&name);
     let busy: Outcome<Option<()>> = conn.try_with_named_lock(&name, |_| unreachable!("it is held elsewhere"));
     assert!(matches!(busy, Ok(None)), "{busy:?}");
@@ -109,21 +109,21 @@ fn a_waiter_gets_the_released_lock_however_long_its_timeout_is() {
         Duration::from_millis(u64::from(u32::MAX)),
         Duration::MAX,
     ];
-    let locks = timeouts.map(|timeout| NamedLock::new(fresh("patient")).unwrap().timeout(timeout));
-    let forever = NamedLock::new(fresh("forever")).unwrap().wait_forever();
+    let locks = timeouts.map(|timeout| NamedLock::new(unique_name("patient")).unwrap().timeout(timeout));
+    let forever = NamedLock::new(unique_name("forever")).unwrap().wait_forever();
     for lock in locks.into_iter().chain([forever]) {
         let name = lock.names()[0].to_string();
         let mut elsewhere = hold_elsewhere(&name);
         let (_, outcome) = waiter(lock.clone());
         assert!(outcome.try_recv().is_err(), "{lock:?} does not wait");
         assert_eq!(release_lock(&mut elsewhere.conn, &name), Some(1));
-        outcome.recv_timeout(SOON).unwrap_or_else(|_| panic!("{lock:?} is never woken")).unwrap();
+        outcome.recv_timeout(AMPLE_TIME).unwrap_or_else(|_| panic!("{lock:?} is never woken")).unwrap();
     }
 }
 
 #[test]
 fn waiters_are_served_first_come_first_served_whatever_their_timeouts() {
-    let name = fresh("fifo");
+    let name = unique_name("fifo");
     let mut elsewhere = hold_elsewhere(&name);
     let (order, served) = mpsc::channel();
     thread::scope(|scope| {
@@ -148,9 +148,9 @@ fn waiters_are_served_first_come_first_served_whatever_their_timeouts() {
 
 #[test]
 fn the_time_waited_and_the_time_held_are_separate() {
-    let name = fresh("times");
+    let name = unique_name("times");
     let mut elsewhere = hold_elsewhere(&name);
-    let lock = NamedLock::new(&name).unwrap().timeout(SOON);
+    let lock = NamedLock::new(&name).unwrap().timeout(AMPLE_TIME);
     let mut conn = connect();
     let id = id(&mut conn);
     let pause = Duration::from_millis(30);
@@ -168,7 +168,7 @@ fn the_time_waited_and_the_time_held_are_separate() {
 
 #[test]
 fn the_connection_stays_usable_after_a_timeout() {
-    let (pool, name) = (pool_of_one(), fresh("after_timeout"));
+    let (pool, name) = (pool_of_one(), unique_name("after_timeout"));
     let mut conn = pool.get().unwrap();
     let before = id(&mut conn);
     let elsewhere = hold_elsewhere(&name);
@@ -178,7 +178,7 @@ fn the_connection_stays_usable_after_a_timeout() {
     }
     drop(elsewhere);
     wait_until("the lock to be free", || holder(&name).is_none());
-    let outcome: Outcome<_> = conn.with_named_lock(&name, SOON, |_| Ok(()));
+    let outcome: Outcome<_> = conn.with_named_lock(&name, AMPLE_TIME, |_| Ok(()));
     outcome.unwrap();
     assert_eq!(id(&mut conn), before);
     drop(conn);
@@ -191,7 +191,7 @@ fn the_connection_stays_usable_after_a_timeout() {
 fn a_lock_granted_at_the_very_moment_of_the_timeout_is_not_leaked() {
     const WAITERS: u32 = 8;
     const HELD: Duration = Duration::from_millis(1);
-    let name = fresh("photo_finish");
+    let name = unique_name("photo_finish");
     let (granted, timed_out) = (AtomicU32::new(0), AtomicU32::new(0));
     let connections: Vec<_> = (0..WAITERS).map(|waiter| (waiter, connect())).collect();
     let start = Instant::now();
@@ -238,7 +238,7 @@ fn a_lock_granted_at_the_very_moment_of_the_timeout_is_not_leaked() {
 /// zero, which MySQL treats as no limit, so it would wait for a whole second.
 #[test]
 fn no_wait_begins_after_the_timeout() {
-    let (mut conn, name, timeout) = (connect(), fresh("late"), Duration::from_millis(1));
+    let (mut conn, name, timeout) = (connect(), unique_name("late"), Duration::from_millis(1));
     let (_elsewhere, (sent, acquires)) = (hold_elsewhere(&name), mpsc::channel());
     conn.set_instrumentation(before_each_statement(move |sql| {
         if sql.contains("GET_LOCK(") {

@@ -19,22 +19,22 @@ use test_server::Server;
 
 use testkit::{
     backend::{Db, DbConnection},
+    common::*,
     hooks::before_each_statement,
     interrupting::InterruptingProxy,
     logged::logged,
     proxy::Proxy,
-    world::*,
 };
 
-use testkit::round_trips::last_statement;
+use testkit::round_trips::statement_counter;
 
 const SHORT_INTERVAL: Duration = Duration::from_millis(10);
 /// An interval longer than any wait in these tests, so only the first ping is sent. It is still short enough that code
 /// which wrongly waits for it doesn't hang the suite.
-const LONG_INTERVAL: Duration = PATIENCE.saturating_add(SOON);
+const LONG_INTERVAL: Duration = PATIENCE.saturating_add(AMPLE_TIME);
 
 fn guard_on<C: NamedLockConnection<Db>>(conn: C, name: &str) -> NamedLockGuard<C> {
-    NamedLock::new(name).unwrap().timeout(SOON).acquire(conn).unwrap()
+    NamedLock::new(name).unwrap().timeout(AMPLE_TIME).acquire(conn).unwrap()
 }
 
 fn watched(name: &str) -> WatchedGuard<NamedLockGuard<DbConnection>> {
@@ -68,7 +68,7 @@ fn assert_lost<C: NamedLockConnection<Db>>(guard: NamedLockGuard<C>) {
 
 #[test]
 fn a_watched_guard_outlives_the_wait_timeout_of_its_session() {
-    let name = fresh("watched");
+    let name = unique_name("watched");
     let watched = guard_on(connect_with_short_wait_timeout(), &name).keep_alive(Duration::from_millis(600)).unwrap();
     let own_id = watched.connection_id().get();
     assert!(!watched.lost(WAIT_TIMEOUT + Duration::from_secs(2)));
@@ -82,7 +82,7 @@ fn a_watched_guard_outlives_the_wait_timeout_of_its_session() {
 /// This control test shows that the server really ends the session if nothing pings it.
 #[test]
 fn an_unwatched_guard_loses_its_lock_at_the_wait_timeout_and_reports_it() {
-    let name = fresh("unwatched");
+    let name = unique_name("unwatched");
     let mut guard = guard_on(connect_with_short_wait_timeout(), &name);
     wait_until("the server to end the idle session", || holder(&name).is_none());
     assert!(guard.still_holds().is_err());
@@ -91,7 +91,7 @@ fn an_unwatched_guard_loses_its_lock_at_the_wait_timeout_and_reports_it() {
 
 #[test]
 fn a_killed_session_counts_as_lost_wakes_waiting_threads_and_runs_the_callback() {
-    let name = fresh("watched_killed");
+    let name = unique_name("watched_killed");
     let watched = watched(&name);
     let (calls, called) = mpsc::channel();
     let first = calls.clone();
@@ -105,7 +105,7 @@ fn a_killed_session_counts_as_lost_wakes_waiting_threads_and_runs_the_callback()
         assert!(start.elapsed() < PATIENCE, "the loss wakes them, not their timeout");
     });
     assert!(watched.is_lost());
-    assert_eq!(called.recv_timeout(SOON), Ok("by the ping"));
+    assert_eq!(called.recv_timeout(AMPLE_TIME), Ok("by the ping"));
     watched.on_loss(move || calls.send("at once").unwrap());
     assert_eq!(called.try_recv(), Ok("at once"));
     assert_lost(watched.into_guard());
@@ -115,11 +115,11 @@ fn a_killed_session_counts_as_lost_wakes_waiting_threads_and_runs_the_callback()
 
 #[test]
 fn a_panic_in_the_callback_is_caught_and_logged() {
-    let name = fresh("watched_callback");
+    let name = unique_name("watched_callback");
     let watched = watched(&name);
     watched.on_loss(|| panic_on_purpose());
     kill_and_wait(watched.connection_id().get());
-    assert!(watched.lost(SOON));
+    assert!(watched.lost(AMPLE_TIME));
     // The lock is already lost, so `on_loss` calls each new callback immediately, on this thread.
     assert_eq!(logged(|| watched.on_loss(|| panic_on_purpose())).len(), 1);
     assert_eq!(logged(|| watched.on_loss(|| ())).len(), 0);
@@ -128,7 +128,7 @@ fn a_panic_in_the_callback_is_caught_and_logged() {
 
 #[test]
 fn the_callback_may_drop_the_guard() {
-    let name = fresh("watched_dropped");
+    let name = unique_name("watched_dropped");
     let (slot, (ends, ended)) = (Arc::new(Mutex::new(None)), mpsc::channel());
     let watched = watched(&name);
     let (session, dropped) = (watched.connection_id().get(), slot.clone());
@@ -138,23 +138,23 @@ fn the_callback_may_drop_the_guard() {
     });
     *slot.lock().unwrap() = Some(watched);
     kill(session);
-    ended.recv_timeout(SOON).expect("the callback ends");
+    ended.recv_timeout(AMPLE_TIME).expect("the callback ends");
     assert_free_soon(&name);
 }
 
 #[test]
 fn a_lock_released_by_raw_sql_is_reported_lost() {
-    let name = fresh("watched_by_hand");
+    let name = unique_name("watched_by_hand");
     let mut guard = guard_on(connect(), &name);
     release_lock(&mut *guard, &name);
     let watched = guard.keep_alive(SHORT_INTERVAL).unwrap();
-    assert!(watched.lost(SOON));
+    assert!(watched.lost(AMPLE_TIME));
     assert_lost(watched.into_guard());
 }
 
 #[test]
 fn an_invalid_interval_is_refused_and_the_guard_is_returned() {
-    let name = fresh("watched_interval");
+    let name = unique_name("watched_interval");
     let refused = |guard: NamedLockGuard<DbConnection>, interval| {
         let refused = guard.keep_alive(interval).unwrap_err();
         let KeepAliveError::InvalidInterval { longest, .. } = &refused else { panic!("{refused:?}") };
@@ -171,14 +171,14 @@ fn an_invalid_interval_is_refused_and_the_guard_is_returned() {
     let expected =
         "invalid interval 3600s: must be greater than zero and less than 3600s, the session's `wait_timeout`";
     assert_eq!((longest, &*message), (Some(NEVER), expected));
-    let limited = NamedLock::new(&*name).unwrap().idle_limit(SOON).acquire(connect()).unwrap();
-    assert_eq!(refused(limited, LONG_INTERVAL).0, Some(SOON), "the idle limit is the session's `wait_timeout`");
+    let limited = NamedLock::new(&*name).unwrap().idle_limit(AMPLE_TIME).acquire(connect()).unwrap();
+    assert_eq!(refused(limited, LONG_INTERVAL).0, Some(AMPLE_TIME), "the idle limit is the session's `wait_timeout`");
     assert_free(&name);
 }
 
 #[test]
 fn keep_alive_fails_on_a_killed_session() {
-    let name = fresh("watched_too_late");
+    let name = unique_name("watched_too_late");
     let guard = guard_on(connect(), &name);
     kill_and_wait(guard.connection_id().get());
     let refused = guard.keep_alive(SHORT_INTERVAL).unwrap_err();
@@ -188,7 +188,7 @@ fn keep_alive_fails_on_a_killed_session() {
 
 #[test]
 fn the_first_ping_is_sent_without_waiting_for_the_interval() {
-    let mut guard = guard_on(connect(), &fresh("watched_first_ping"));
+    let mut guard = guard_on(connect(), &unique_name("watched_first_ping"));
     let (sender, pings) = mpsc::channel();
     // `keep_alive` also sends a query for `wait_timeout`, so recognise a ping by its SQL.
     guard.set_instrumentation(before_each_statement(move |sql| {
@@ -203,31 +203,31 @@ fn the_first_ping_is_sent_without_waiting_for_the_interval() {
 
 #[test]
 fn the_session_is_pinged_repeatedly() {
-    let name = fresh("watched_pings");
+    let name = unique_name("watched_pings");
     let guard = guard_on(connect(), &name);
     let own_id = guard.connection_id().get();
-    let before = last_statement(own_id);
+    let before = statement_counter(own_id);
     let watched = guard.keep_alive(SHORT_INTERVAL).unwrap();
     let mut last = before;
     for _ in 0..5 {
-        wait_until("a ping", || last_statement(own_id) > last);
-        last = last_statement(own_id);
+        wait_until("a ping", || statement_counter(own_id) > last);
+        last = statement_counter(own_id);
     }
     drop(watched);
 }
 
 #[test]
 fn into_guard_returns_without_waiting_for_the_interval() {
-    let guard = guard_on(connect(), &fresh("watched_back"));
+    let guard = guard_on(connect(), &unique_name("watched_back"));
     let start = Instant::now();
     let watched = guard.keep_alive(LONG_INTERVAL).unwrap();
     watched.into_guard().release().unwrap();
-    assert!(start.elapsed() < SOON, "{:?}", start.elapsed());
+    assert!(start.elapsed() < AMPLE_TIME, "{:?}", start.elapsed());
 }
 
 #[test]
 fn dropping_a_watched_guard_releases_the_lock() {
-    let (pool, name) = (pool_of_one(), fresh("watched_drop"));
+    let (pool, name) = (pool_of_one(), unique_name("watched_drop"));
     drop(guard_on(pool.get().unwrap(), &name).keep_alive(LONG_INTERVAL).unwrap());
     assert_free(&name);
     assert_healthy(&pool, &name);
@@ -235,7 +235,7 @@ fn dropping_a_watched_guard_releases_the_lock() {
 
 #[test]
 fn dropping_a_watched_guard_during_a_panic_releases_the_lock() {
-    let (pool, name) = (pool_of_one(), fresh("watched_panic"));
+    let (pool, name) = (pool_of_one(), unique_name("watched_panic"));
     let unwound = catch_unwind(AssertUnwindSafe(|| {
         let _watched = guard_on(pool.get().unwrap(), &name).keep_alive(LONG_INTERVAL).unwrap();
         panic_on_purpose();
@@ -247,11 +247,11 @@ fn dropping_a_watched_guard_during_a_panic_releases_the_lock() {
 
 #[test]
 fn a_pool_replaces_the_connection_of_a_watched_guard_that_lost_its_lock() {
-    let (pool, name) = (pool_of_one(), fresh("watched_replaced"));
+    let (pool, name) = (pool_of_one(), unique_name("watched_replaced"));
     let watched = guard_on(pool.get().unwrap(), &name).keep_alive(SHORT_INTERVAL).unwrap();
     let own_id = watched.connection_id().get();
     kill(own_id);
-    assert!(watched.lost(SOON));
+    assert!(watched.lost(AMPLE_TIME));
     drop(watched);
     assert_healthy(&pool, &name);
     assert_ne!(id(&mut pool.get().unwrap()), own_id);
@@ -259,7 +259,7 @@ fn a_pool_replaces_the_connection_of_a_watched_guard_that_lost_its_lock() {
 
 #[test]
 fn interrupted_pings_do_not_count_as_a_lost_lock() {
-    let name = fresh("watched_interrupted");
+    let name = unique_name("watched_interrupted");
     let proxy = InterruptingProxy::to(server().tcp_url());
     let conn = DbConnection::establish(proxy.url()).unwrap();
     let watched = guard_on(conn, &name).keep_alive(Duration::from_millis(1)).unwrap();
@@ -282,7 +282,7 @@ fn interrupted_pings_do_not_count_as_a_lost_lock() {
 fn a_session_that_did_not_respond_to_pings_stays_lost_after_it_recovers() {
     let private = Server::start(server().product()).expect("a server of its own");
     let connect = || DbConnection::establish(private.url()).unwrap();
-    let (mut admin, name) = (connect(), fresh("watched_refused"));
+    let (mut admin, name) = (connect(), unique_name("watched_refused"));
     // Setting the limit to zero makes every ping fail, because the ping can't be prepared.
     let mut set_statement_limit = |statements: u32| {
         admin.batch_execute(&format!("SET GLOBAL max_prepared_stmt_count = {statements}")).unwrap();
@@ -291,7 +291,7 @@ fn a_session_that_did_not_respond_to_pings_stays_lost_after_it_recovers() {
     guard.set_prepared_statement_cache_size(CacheSize::Disabled);
     let watched = guard.keep_alive(SHORT_INTERVAL).unwrap();
     set_statement_limit(0);
-    assert!(watched.lost(SOON));
+    assert!(watched.lost(AMPLE_TIME));
     set_statement_limit(10_000);
     assert_lost(watched.into_guard());
 }
@@ -300,26 +300,26 @@ fn a_session_that_did_not_respond_to_pings_stays_lost_after_it_recovers() {
 /// because the server may then have granted the lock to another session.
 #[test]
 fn in_a_network_partition_the_loss_is_reported_after_the_wait_timeout_and_a_drop_does_not_hang() {
-    let (network, name) = (Proxy::to(server()), fresh("watched_silent"));
+    let (network, name) = (Proxy::to(server()), unique_name("watched_silent"));
     let lock = NamedLock::new(&*name).unwrap().idle_limit(WAIT_TIMEOUT);
     let watched = lock.acquire(DbConnection::establish(network.url()).unwrap()).unwrap();
     let watched = watched.keep_alive(SHORT_INTERVAL).unwrap();
     assert!(!watched.lost(WAIT_TIMEOUT + Duration::from_secs(1)), "as long as the network works");
     network.partition();
     let silent = Instant::now();
-    assert!(watched.lost(SOON));
-    assert!(watched.silent_for() >= WAIT_TIMEOUT && silent.elapsed() < SOON, "{watched:?}");
+    assert!(watched.lost(AMPLE_TIME));
+    assert!(watched.silent_for() >= WAIT_TIMEOUT && silent.elapsed() < AMPLE_TIME, "{watched:?}");
     assert_free_soon(&name);
     let start = Instant::now();
     drop(watched);
-    assert!(start.elapsed() < SOON / 2, "{:?}", start.elapsed());
+    assert!(start.elapsed() < AMPLE_TIME / 2, "{:?}", start.elapsed());
     network.close();
 }
 
 /// The partition begins just after a ping has returned, so the statement that hangs is the release rather than a ping.
 #[test]
 fn a_drop_between_two_pings_does_not_wait_for_a_network_partition() {
-    let (network, name) = (Proxy::to(server()), fresh("watched_drop_silent"));
+    let (network, name) = (Proxy::to(server()), unique_name("watched_drop_silent"));
     let lock = NamedLock::new(&*name).unwrap().idle_limit(WAIT_TIMEOUT);
     let guard = lock.acquire(DbConnection::establish(network.url()).unwrap()).unwrap();
     let own_id = guard.connection_id().get();
@@ -332,7 +332,7 @@ fn a_drop_between_two_pings_does_not_wait_for_a_network_partition() {
         drop(watched);
         dropped.send(()).unwrap();
     });
-    is_dropped.recv_timeout(SOON).expect("the drop ends when the lock counts as lost");
+    is_dropped.recv_timeout(AMPLE_TIME).expect("the drop ends when the lock counts as lost");
     assert_free_soon(&name);
     network.resume();
     wait_until("the thread to drop the connection", || !is_alive(own_id));
@@ -340,12 +340,12 @@ fn a_drop_between_two_pings_does_not_wait_for_a_network_partition() {
 
 #[test]
 fn a_lock_reported_as_lost_stays_lost_when_the_network_recovers() {
-    let (network, name) = (Proxy::to(server()), fresh("watched_again"));
+    let (network, name) = (Proxy::to(server()), unique_name("watched_again"));
     let guard = NamedLock::new(&*name).unwrap().idle_limit(WAIT_TIMEOUT);
     let guard = guard.acquire(DbConnection::establish(network.url()).unwrap()).unwrap();
     let watched = guard.keep_alive(SHORT_INTERVAL).unwrap();
     network.partition();
-    assert!(watched.lost(SOON));
+    assert!(watched.lost(AMPLE_TIME));
     network.resume();
     assert!(watched.is_lost());
     assert_lost(watched.into_guard());
@@ -365,11 +365,11 @@ impl Instrumentation for PanicsOnPing {
 
 #[test]
 fn a_hook_panic_in_a_ping_counts_as_a_loss_and_is_resumed_by_into_guard() {
-    let name = fresh("watched_hook");
+    let name = unique_name("watched_hook");
     let mut guard = guard_on(connect(), &name);
     guard.set_instrumentation(PanicsOnPing);
     let watched = guard.keep_alive(SHORT_INTERVAL).unwrap();
-    assert!(watched.lost(SOON));
+    assert!(watched.lost(AMPLE_TIME));
     let unwound = catch_unwind(AssertUnwindSafe(|| watched.into_guard().names().len()));
     assert_eq!(unwound.unwrap_err().downcast_ref(), Some(&"on purpose"));
     assert_free_soon(&name);
@@ -378,7 +378,7 @@ fn a_hook_panic_in_a_ping_counts_as_a_loss_and_is_resumed_by_into_guard() {
 #[test]
 fn a_watched_guard_is_send_and_sync_and_its_debug_output_shows_the_name_and_state() {
     fn assert_send_sync(_: &(impl Send + Sync + 'static)) {}
-    let name = fresh("watched_shared");
+    let name = unique_name("watched_shared");
     let watched = pooled(&name);
     assert_send_sync(&watched);
     let shown = format!("{watched:?}");

@@ -11,7 +11,7 @@ use diesel::{
     r2d2::{ConnectionManager, Pool},
 };
 use diesel_named_lock::{NamedLock, NamedLockError};
-use testkit::{backend::DbConnection, database::database, world::*};
+use testkit::{backend::DbConnection, common::*, database::database};
 
 #[derive(diesel::MultiConnection)]
 enum Multi {
@@ -27,7 +27,7 @@ fn pool(url: &str) -> Pool<ConnectionManager<Multi>> {
 }
 
 fn lock() -> (NamedLock, String) {
-    let name = fresh("within");
+    let name = unique_name("within");
     (NamedLock::new(&name).unwrap(), name)
 }
 

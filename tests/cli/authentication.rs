@@ -1,7 +1,7 @@
 //! Tests logins with the authentication plugins that MySQL and MariaDB ship.
 
 use diesel::connection::SimpleConnection;
-use testkit::world::*;
+use testkit::common::*;
 
 use crate::{fixture::*, login::url_of};
 
@@ -53,7 +53,8 @@ fn each_plugin_either_logs_in_or_reports_why_the_login_failed() {
         for (url, password) in
             [server.url(), server.tcp_url()].map(|url| [":right", ":wrong", ""].map(|p| (url, p))).concat()
         {
-            let ran = finish(tool_at(&url_of(&format!("u{index}{password}"), url), &["run", &fresh("x"), "true"]));
+            let ran =
+                finish(tool_at(&url_of(&format!("u{index}{password}"), url), &["run", &unique_name("x"), "true"]));
             if is_supported && password == ":right" {
                 assert_eq!((ran.status, &*ran.stderr), (0, ""), "{identified}");
             } else {

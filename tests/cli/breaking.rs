@@ -1,12 +1,12 @@
 //! Tests `named-lock break`, which kills the session that holds a lock.
 
-use testkit::world::{assert_free_soon, fresh, hold_elsewhere, holder};
+use testkit::common::{assert_free_soon, hold_elsewhere, holder, unique_name};
 
 use crate::{fixture::*, terminal::Terminal};
 
 #[test]
 fn break_asks_for_confirmation_and_kills_the_holder_only_after_a_yes() {
-    let name = fresh("asked");
+    let name = unique_name("asked");
     let elsewhere = hold_elsewhere(&name);
     for response in ["n\n", "\n", "no yes\n", "\u{4}"] {
         let (mut terminal, mut program) = Terminal::start(&tool(&["break", &name]));
@@ -29,7 +29,7 @@ fn break_asks_for_confirmation_and_kills_the_holder_only_after_a_yes() {
 
 #[test]
 fn break_does_not_kill_a_holder_that_acquired_the_lock_during_the_prompt() {
-    let name = fresh("spared");
+    let name = unique_name("spared");
     let shown = hold_elsewhere(&name);
     let (mut terminal, mut program) = Terminal::start(&tool(&["break", &name]));
     program.stdout.wait_for("[y/N] ");
@@ -44,7 +44,7 @@ fn break_does_not_kill_a_holder_that_acquired_the_lock_during_the_prompt() {
 
 #[test]
 fn break_with_the_yes_option_kills_the_holder_without_asking() {
-    let name = fresh("broken");
+    let name = unique_name("broken");
     let elsewhere = hold_elsewhere(&name);
     let broken = finish(tool(&["break", &name, "--yes"]));
     assert_eq!((broken.status, &*broken.stderr), (0, ""));
@@ -54,7 +54,7 @@ fn break_with_the_yes_option_kills_the_holder_without_asking() {
 
 #[test]
 fn break_without_a_terminal_requires_the_yes_option() {
-    let name = fresh("unasked");
+    let name = unique_name("unasked");
     let elsewhere = hold_elsewhere(&name);
     let refused = finish(tool(&["break", &name]));
     assert_eq!(refused.status, 64);
@@ -64,7 +64,7 @@ fn break_without_a_terminal_requires_the_yes_option() {
 
 #[test]
 fn break_reports_a_free_lock_and_exits_with_1() {
-    let name = fresh("free");
+    let name = unique_name("free");
     let nothing = finish(tool(&["break", &name, "--yes"]));
     assert_eq!((nothing.status, nothing.stdout), (1, format!("`{name}` is free\n")));
 }

@@ -5,8 +5,8 @@ use std::{fs, process::Command};
 use diesel::{connection::SimpleConnection, prelude::*, sql_types::Text};
 use tempfile::TempDir;
 use test_server::{Product, Server};
+use testkit::common::skip;
 use testkit::program::Finished;
-use testkit::world::skip;
 
 use crate::fixture::*;
 
@@ -29,7 +29,7 @@ struct TlsServer {
 
 impl TlsServer {
     fn start(certificate: &str) -> Option<Self> {
-        if testkit::world::is_mysql_5_7() {
+        if testkit::common::is_mysql_5_7() {
             return None;
         }
         let folder = tempfile::tempdir().unwrap();

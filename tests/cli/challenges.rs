@@ -6,7 +6,7 @@ use std::fs;
 use diesel::{MysqlConnection, connection::SimpleConnection};
 use diesel_async::{AsyncConnection, AsyncMysqlConnection};
 use tempfile::NamedTempFile;
-use testkit::{challenges::ChallengeRelay, program::Program, world::*};
+use testkit::{challenges::ChallengeRelay, common::*, program::Program};
 
 use crate::{authentication::has_parsec, fixture::*, login::url_of, top::Top};
 

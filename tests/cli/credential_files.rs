@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use testkit::{program::Finished, world::server};
+use testkit::{common::server, program::Finished};
 
 use crate::{
     fixture::*,

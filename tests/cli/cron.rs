@@ -3,8 +3,8 @@
 use rustix::process::Signal;
 use testkit::{
     clusters::signal,
+    common::{PATIENCE, assert_free, get_lock, hold_elsewhere, number, process_list, server, unique_name, wait_until},
     program::Program,
-    world::{PATIENCE, assert_free, fresh, get_lock, hold_elsewhere, number, process_list, server, wait_until},
 };
 
 use crate::fixture::*;
@@ -34,7 +34,7 @@ fn commands_that_need_a_server_fail_with_a_message_if_no_url_is_given() {
 
 #[test]
 fn a_second_run_with_no_wait_exits_with_75_while_the_first_is_running() {
-    let name = fresh("at_once");
+    let name = unique_name("at_once");
     let arguments = |script| {
         ["run", "--url", server().url(), "-n", "--name", &name, "--", "/bin/sh", "-c", script].map(str::to_owned)
     };
@@ -89,7 +89,7 @@ fn top_is_refused_without_a_terminal() {
 
 #[test]
 fn a_busy_lock_is_not_reported_with_quiet_or_a_conflict_exit_code_of_0() {
-    let name = fresh("silent");
+    let name = unique_name("silent");
     let _elsewhere = hold_elsewhere(&name);
     for (option, status) in [("-E0", 0), ("-q", 75)] {
         let lost = finish(tool(&["run", "-n", option, &name, "echo", "ran"]));

@@ -6,7 +6,7 @@
 use std::fs;
 
 use rustix::process::{Pid, Signal, getpgid, getsid, kill_process, kill_process_group};
-use testkit::{program::Program, proxy::Proxy, world::*};
+use testkit::{common::*, program::Program, proxy::Proxy};
 
 use crate::{fixture::*, terminal::Terminal};
 
@@ -71,7 +71,7 @@ fn processes_left_by_a_stopped_command_get_sigterm_and_end_before_the_release() 
         (Signal::TERM, "trap 'exit 143' TERM; exec 3<&0; (./step <&3 &); for _ in $(seq 240); do sleep 1; done"),
         (Signal::TERM, "setsid ./job; :"),
     ] {
-        let name = fresh("tree");
+        let name = unique_name("tree");
         let (mut program, step) = start(&name, &["--grace", "1h", "-c", script]);
         program.signal(signal);
         program.stdout.wait_for("step cleans up");
@@ -85,7 +85,7 @@ fn processes_left_by_a_stopped_command_get_sigterm_and_end_before_the_release() 
 
 #[test]
 fn after_the_lock_is_lost_descendants_get_sigterm_and_time_to_clean_up() {
-    let name = fresh("grace");
+    let name = unique_name("grace");
     let (mut program, _) = start(&name, &["-q", "-E", "0", "--grace", "1h", "--idle-limit", "1h", "./job"]);
     kill(holder(&name).unwrap());
     program.stdout.wait_for("step cleans up");
@@ -103,7 +103,7 @@ fn after_the_lock_is_lost_processes_that_survive_sigterm_are_killed() {
         &["--grace", "0.1", "-c", "trap '' TERM; ./job"],
     ];
     let runs = runs.map(|arguments| {
-        let name = fresh("stubborn");
+        let name = unique_name("stubborn");
         let started = start(&name, &[&["--idle-limit", "1h"], arguments].concat());
         kill(holder(&name).unwrap());
         started
@@ -116,7 +116,7 @@ fn after_the_lock_is_lost_processes_that_survive_sigterm_are_killed() {
 
 #[test]
 fn the_children_of_a_crashed_command_are_stopped_before_the_release() {
-    let name = fresh("crash");
+    let name = unique_name("crash");
     let (mut program, _) = start(&name, &["--grace", "1h", "-c", "echo \"job=$$;\"; exec ./job"]);
     kill_process(pid(&program, "job"), Signal::KILL).unwrap();
     program.stdout.wait_for("step cleans up");
@@ -126,7 +126,7 @@ fn the_children_of_a_crashed_command_are_stopped_before_the_release() {
 
 #[test]
 fn a_partitioned_host_kills_its_command_before_the_server_frees_the_lock() {
-    let (name, proxy) = (fresh("vanished"), Proxy::to(server()));
+    let (name, proxy) = (unique_name("vanished"), Proxy::to(server()));
     // The command is killed one sixth of the idle limit before the server frees the lock. A limit of 30 seconds makes
     // that margin large enough for a busy machine.
     let (mut program, step) = start(&name, &["--url", proxy.url(), "--idle-limit", "30", "--grace", "1h", "./job"]);
@@ -143,7 +143,7 @@ fn the_idle_limit_is_a_minute_by_default() {
     if !is_mysql() {
         return skip("MySQL");
     }
-    let name = fresh("minute");
+    let name = unique_name("minute");
     let program = Program::start(&mut tool(&["run", &name, "-c", "echo ready; read line"]));
     program.stdout.wait_for("ready");
     let query = format!(
@@ -157,7 +157,7 @@ fn the_idle_limit_is_a_minute_by_default() {
 
 #[test]
 fn after_kill_9_of_the_launcher_pings_continue_and_a_lost_lock_still_stops_the_command() {
-    let (name, proxy) = (fresh("kill_9"), Proxy::to(server()));
+    let (name, proxy) = (unique_name("kill_9"), Proxy::to(server()));
     let (mut program, step) = start(&name, &["--url", proxy.url(), "--on-loss", "kill", "./job"]);
     program.signal(Signal::KILL);
     assert_eq!(program.status(), 128 + 9);
@@ -171,7 +171,7 @@ fn after_kill_9_of_the_launcher_pings_continue_and_a_lost_lock_still_stops_the_c
 fn kill_9_of_the_process_group_stops_descendants_in_other_groups_before_the_release() {
     let script =
         "exec setsid named-lock run $0 --grace 1h -c \"echo 'group=$$;' supervisor=\\$PPID\\;; setsid ./step; :\"";
-    let name = fresh("group");
+    let name = unique_name("group");
     let mut program = Program::start(shell(script).arg(&name));
     let [group, supervisor, _] = ["group", "supervisor", "step"].map(|label| pid(&program, label));
     wait_until("the supervisor to detach", || getsid(Some(supervisor)) == Ok(supervisor));
@@ -185,7 +185,7 @@ fn kill_9_of_the_process_group_stops_descendants_in_other_groups_before_the_rele
 #[test]
 fn kill_9_of_the_supervisor_kills_the_command_but_no_unrelated_process() {
     let script = r#"sleep 240 & echo "other=$!;"; exec named-lock run $0 -c 'echo "supervisor=$PPID;"; ./job'"#;
-    let mut program = Program::start(shell(script).arg(fresh("supervisor")));
+    let mut program = Program::start(shell(script).arg(unique_name("supervisor")));
     let [other, supervisor, step] = ["other", "supervisor", "step"].map(|label| pid(&program, label));
     kill_process(supervisor, Signal::KILL).unwrap();
     assert_eq!(program.status(), 76);
@@ -196,7 +196,7 @@ fn kill_9_of_the_supervisor_kills_the_command_but_no_unrelated_process() {
 
 #[test]
 fn a_run_that_is_killed_while_it_waits_never_starts() {
-    let name = fresh("waiter");
+    let name = unique_name("waiter");
     let _elsewhere = hold_elsewhere(&name);
     let mut program = Program::start(&mut tool(&["run", "--verbose", &name, "echo", "ran"]));
     program.stderr.wait_for("waiting for");
@@ -206,7 +206,7 @@ fn a_run_that_is_killed_while_it_waits_never_starts() {
 
 #[test]
 fn a_command_suspended_with_ctrl_z_keeps_its_lock_and_its_terminal() {
-    let (name, proxy) = (fresh("suspended"), Proxy::to(server()));
+    let (name, proxy) = (unique_name("suspended"), Proxy::to(server()));
     let script = r#"set -m; named-lock run $0 -c 'echo "job=$$;"; read line </dev/tty; echo "got $line"'
                     echo "suspended with $?"; read line; fg"#;
     let (mut terminal, mut program) = Terminal::start(shell(script).arg(&name).env("DATABASE_URL", proxy.url()));
@@ -223,7 +223,7 @@ fn a_command_suspended_with_ctrl_z_keeps_its_lock_and_its_terminal() {
 
 #[test]
 fn ctrl_c_releases_the_lock_and_stops_the_calling_script() {
-    let name = fresh("ctrl_c");
+    let name = unique_name("ctrl_c");
     let script = r#"echo "shell=$$;"; named-lock run $0 sed s/ping/pong/; exit 0"#;
     let (mut terminal, mut program) = Terminal::start(shell(script).arg(&name));
     terminal.type_in("ping\n");
@@ -239,7 +239,7 @@ fn ctrl_c_releases_the_lock_and_stops_the_calling_script() {
 fn ctrl_c_also_ends_background_jobs_that_ignore_sigint() {
     let script = r#"trap 'read line; exit 1' INT; echo "supervisor=$PPID;"; ./step & wait"#;
     let (mut terminal, mut program) =
-        Terminal::start(&tool(&["run", &fresh("background"), "--grace", "0", "-c", script]));
+        Terminal::start(&tool(&["run", &unique_name("background"), "--grace", "0", "-c", script]));
     let [supervisor, step] = ["supervisor", "step"].map(|label| pid(&program, label));
     let launcher = getpgid(Some(step)).unwrap();
     terminal.type_in("\x03");
@@ -261,7 +261,7 @@ fn a_step_in_another_session_is_stopped_before_the_release_after_a_signal_to_the
     // command first waits for `su`. The grace period begins only then, and `./step` is signalled when it expires, so
     // that case needs a short one.
     for (is_ctrl_c, grace) in [(true, "1"), (false, "1h")] {
-        let name = fresh("su");
+        let name = unique_name("su");
         let mut command = tool(&["run", &name, "--grace", grace, "-c", script]);
         let (mut terminal, mut program) = Terminal::start(command.env("SU", su));
         let [supervisor, su, step] = ["supervisor", "su", "step"].map(|label| pid(&program, label));
@@ -285,7 +285,7 @@ fn a_step_in_another_session_is_stopped_before_the_release_after_a_signal_to_the
 fn usr1_usr2_alrm_and_winch_are_forwarded_to_the_command_but_not_to_its_children() {
     let script = r#"for s in USR1 USR2 ALRM WINCH; do trap "echo got $s" $s; done
                     ./step & while kill -0 $!; do sleep 0.05; done"#;
-    let (mut program, step) = start(&fresh("usr1"), &["-c", script]);
+    let (mut program, step) = start(&unique_name("usr1"), &["-c", script]);
     for (signal, name) in
         [(Signal::USR1, "USR1"), (Signal::USR2, "USR2"), (Signal::ALARM, "ALRM"), (Signal::WINCH, "WINCH")]
     {
@@ -300,7 +300,7 @@ fn usr1_usr2_alrm_and_winch_are_forwarded_to_the_command_but_not_to_its_children
 #[test]
 fn a_background_process_keeps_running_after_the_command_exits_by_itself() {
     for status in [0, 3] {
-        let name = fresh("daemon");
+        let name = unique_name("daemon");
         let (mut program, step) = start(&name, &["--grace", "0", "-c", &format!("./step & exit {status}")]);
         assert_eq!(program.status(), status);
         assert_free(&name);
@@ -316,13 +316,13 @@ fn run_reaps_orphans_as_the_first_process_of_a_container() {
     // command, and the other is not.
     let script = r#"sleep 240 & export OTHER=$!; exec named-lock run $0 -c '
         for orphan in $OTHER $(sleep 240 >/dev/null & echo $!); do while kill $orphan; do sleep 0.05; done; done'"#;
-    container.args(["sh", "-c", script, &fresh("init")]);
+    container.args(["sh", "-c", script, &unique_name("init")]);
     assert_eq!(finish(container).status, 0);
 }
 
 #[test]
 fn a_command_that_exceeds_max_time_is_stopped_with_its_descendants() {
-    let name = fresh("slow");
+    let name = unique_name("slow");
     let script = "trap '' TERM; sleep 300 | cat";
     let ended = finish(tool(&["run", "-q", &name, "--max-time", "0.3", "--grace", "0.1", "-c", script]));
     assert_eq!(ended.status, 124);

@@ -6,7 +6,7 @@ use diesel_named_lock::{
     permits::{Permits, SharedLock},
 };
 use serde_json::Value;
-use testkit::world::{assert_free, assert_free_soon, connect, fresh, wait_until};
+use testkit::common::{assert_free, assert_free_soon, connect, unique_name, wait_until};
 
 use crate::fixture::*;
 
@@ -40,7 +40,7 @@ fn family_json(name: &str) -> Value {
 
 #[test]
 fn permits_are_listed_together_with_the_first_in_line() {
-    let name = fresh("mail");
+    let name = unique_name("mail");
     let permits = Permits::new(&name, 3).unwrap();
     let ((one, _one), (two, _two)) = (hold(permits.permit()), hold(permits.permits(2).unwrap()));
     let held = [format!("{name}:permit#1 holds {one} root"), format!("{name}:permit#2 +1 holds {two}")];
@@ -70,7 +70,7 @@ fn permits_are_listed_together_with_the_first_in_line() {
 
 #[test]
 fn each_shared_holder_has_a_row_and_an_exclusive_holder_has_only_one() {
-    let name = fresh("index");
+    let name = unique_name("index");
     let lock = SharedLock::new(&name).unwrap();
     let ((one, _one), (two, _two)) = (hold(lock.shared()), hold(lock.shared()));
     let sharing = [format!("{name}:shared#1 shares {one} root"), format!("{name}:shared#2 shares {two} root")];
@@ -88,7 +88,7 @@ fn each_shared_holder_has_a_row_and_an_exclusive_holder_has_only_one() {
 /// accept the listed spelling too.
 #[test]
 fn holder_and_break_accept_the_listed_name_of_a_permit() {
-    let name = fresh("Broken");
+    let name = unique_name("Broken");
     let permits = Permits::new(&name, 2).unwrap();
     let ((one, kept), (two, broken)) = (hold(permits.permit()), hold(permits.permit()));
     let listed = family_json(&name)["holders"][1]["lock"].as_str().expect("a name").to_owned();
@@ -109,7 +109,7 @@ fn holder_and_break_accept_the_listed_name_of_a_permit() {
 
 #[test]
 fn holder_and_break_on_a_free_name_mention_held_permits_and_shared_locks_of_that_name() {
-    let name = fresh("several");
+    let name = unique_name("several");
     let ((one, _one), (two, _two)) =
         (hold(Permits::new(&name, 2).unwrap().permit()), hold(SharedLock::new(&name).unwrap().shared()));
     for arguments in [&["holder", &name][..], &["holder", &format!("{name}:permit")], &["break", &name, "--yes"]] {

@@ -1,9 +1,9 @@
 //! Tests `named-lock run --fenced`, which passes a fencing token to the command.
 
 use testkit::{
+    common::{assert_free, unique_name},
     database::{Database, database},
     program::Finished,
-    world::{assert_free, fresh},
 };
 
 use crate::fixture::*;
@@ -17,7 +17,7 @@ fn run(database: &Database, name: &str, options: &[&str]) -> Finished {
 
 #[test]
 fn the_command_gets_an_increasing_token_only_with_the_fenced_option() {
-    let (database, name) = (database(), fresh("fenced"));
+    let (database, name) = (database(), unique_name("fenced"));
     init(&database, &["--fence"]);
     for expected in ["token 1\n", "token 2\n"] {
         let ran = run(&database, &name, &["--fenced"]);
@@ -28,7 +28,7 @@ fn the_command_gets_an_increasing_token_only_with_the_fenced_option() {
 
 #[test]
 fn without_the_table_the_command_does_not_run_and_the_lock_is_free() {
-    let (database, name) = (database(), fresh("unfenced"));
+    let (database, name) = (database(), unique_name("unfenced"));
     let refused = run(&database, &name, &["--fenced"]);
     assert_eq!((refused.status, &*refused.stdout), (69, ""));
     assert_one_message(&refused.stderr, "run `named-lock init --apply`");

@@ -5,9 +5,9 @@ use std::{env, path::Path, process::Command, sync::OnceLock};
 use diesel::{connection::SimpleConnection, prelude::*};
 use test_server::{Product, Server};
 use testkit::{
+    common::{connect, is_mysql, server},
     database::Database,
     program::{Finished, Program},
-    world::{connect, is_mysql, server},
 };
 
 pub const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/scripts");

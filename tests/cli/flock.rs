@@ -1,6 +1,6 @@
 //! Tests that `named-lock run` accepts the command lines of flock(1), by comparing the two programs.
 
-use testkit::{program::Program, world::fresh};
+use testkit::{common::unique_name, program::Program};
 
 use crate::fixture::*;
 
@@ -55,7 +55,7 @@ fn shared_and_exclusive_runs_conflict_as_they_do_with_flock() {
 
 #[test]
 fn options_may_follow_the_name_and_file_descriptors_are_refused() {
-    let name = fresh("first");
+    let name = unique_name("first");
     assert_eq!(finish(tool(&["run", &name, "-n", "--", "echo", "--", "ran"])).stdout, "-- ran\n");
     for arguments in [&["run", "9"][..], &["run", "-u", "9"], &["run", "-c", "true"], &["run", "--", "true"], &["run"]]
     {

@@ -1,7 +1,7 @@
 //! Tests `named-lock init`, which prints or applies the SQL that creates and upgrades the crate's tables.
 
 use diesel::connection::SimpleConnection;
-use testkit::{database::database, formats::*, world::server};
+use testkit::{common::server, database::database, formats::*};
 
 use crate::fixture;
 
@@ -67,9 +67,9 @@ fn an_upgrade_that_fails_is_reported() {
 fn init_apply_waits_for_the_migration_lock_and_later_migrations_still_succeed() {
     use diesel_migrations::MigrationHarness;
     use diesel_named_lock::migration::{MIGRATIONS, database_lock};
-    use testkit::{database::database_named, program::Program, world::*};
+    use testkit::{common::*, database::database_named, program::Program};
 
-    let database = database_named(fresh("Shop"));
+    let database = database_named(unique_name("Shop"));
     let mut conn = database.connect();
     let migrating = database_lock(&mut conn).unwrap().acquire(database.connect()).unwrap();
     let hosts = [(); 2].map(|()| Program::start(&mut fixture::tool_at(&database.url, &["init", "--apply"])));

@@ -5,8 +5,8 @@ use std::time::{Duration, UNIX_EPOCH};
 use diesel::connection::SimpleConnection;
 use diesel_named_lock::job::{JobError, JobOutcome, SingletonJob};
 use testkit::{
+    common::{id, is_mysql, skip},
     database::database,
-    world::{id, is_mysql, skip},
 };
 
 use crate::fixture::*;

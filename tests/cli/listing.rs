@@ -5,8 +5,8 @@ use std::thread;
 use diesel_named_lock::NamedLock;
 use serde_json::Value;
 use testkit::{
+    common::{connect, hold_elsewhere, id, is_mysql, skip, unique_name, wait_until, wait_until_idle},
     program::Program,
-    world::{connect, fresh, hold_elsewhere, id, is_mysql, skip, wait_until, wait_until_idle},
 };
 
 use crate::fixture::*;
@@ -30,7 +30,7 @@ fn lock_json(name: &str) -> Option<(usize, Value)> {
 #[test]
 fn holders_and_waiters_are_listed_and_contended_locks_come_first() {
     listing_server();
-    let (quiet, contended) = (fresh("a"), fresh("z"));
+    let (quiet, contended) = (unique_name("a"), unique_name("z"));
     let (_quiet, held) = (hold_elsewhere(&quiet), hold_elsewhere(&contended));
     wait_until_idle(held.id);
     let lock = NamedLock::new(&*contended).expect("a valid name").wait_forever();
@@ -86,7 +86,7 @@ fn list_prints_a_message_if_no_lock_is_held() {
 
 #[test]
 fn holder_prints_the_session_or_exits_with_1_if_the_lock_is_free() {
-    let name = fresh("holder");
+    let name = unique_name("holder");
     let elsewhere = hold_elsewhere(&name);
     let held = finish(tool(&["holder", &name]));
     assert_eq!((held.status, &*held.stderr), (0, ""));
@@ -101,7 +101,7 @@ fn holder_prints_the_session_or_exits_with_1_if_the_lock_is_free() {
 #[test]
 fn list_escapes_control_characters_in_lock_names() {
     listing_server();
-    let name = fresh("\u{1b}[2Jevil");
+    let name = unique_name("\u{1b}[2Jevil");
     let _elsewhere = hold_elsewhere(&name);
     let list = listed();
     assert!(list.contains("\\u{1b}[2j") || list.contains("\\u{1b}[2J"), "{list}");
@@ -111,7 +111,7 @@ fn list_escapes_control_characters_in_lock_names() {
 #[test]
 fn a_run_is_listed_in_one_row_whose_hold_time_is_correct_or_absent() {
     listing_server();
-    let name = fresh("timed");
+    let name = unique_name("timed");
     let running = Program::start(&mut tool(&["run", &name, "-c", "sleep 3; echo held; read line"]));
     running.stdout.wait_for("held");
     let list = listed();

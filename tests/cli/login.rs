@@ -4,8 +4,8 @@ use std::{fs, net::TcpListener};
 
 use diesel::{connection::SimpleConnection, prelude::*};
 use testkit::{
+    common::{connect, has_tls, is_mysql, server, skip, unique_name, wait_until},
     program::Program,
-    world::{connect, fresh, has_tls, is_mysql, server, skip, wait_until},
 };
 
 use crate::{fixture::*, terminal::Terminal};
@@ -17,7 +17,7 @@ pub const ENCODED_PASSWORD: &str = "p%40ss%2Fw%3Ard%23%25";
 /// Creates an account whose password is [`PASSWORD`], and returns its name. `requires` is a clause such as
 /// `REQUIRE SSL`, or empty.
 pub fn account(requires: &str) -> String {
-    let name = fresh("u").replace('_', "");
+    let name = unique_name("u").replace('_', "");
     let name = &name[name.len() - 12..];
     let create = format!("CREATE USER '{name}'@'%' IDENTIFIED BY '{PASSWORD}' {requires}");
     connect().batch_execute(&format!("{create}; GRANT SELECT ON test.* TO '{name}'@'%'")).expect("a new account");
@@ -139,7 +139,10 @@ fn only_verify_identity_checks_the_host_name_but_ssl_ca_is_checked_in_other_mode
     let Some(folder) = certificate_folder() else { return skip("MySQL's own certificates") };
     let url = url_of(&format!("{}:{ENCODED_PASSWORD}", account("REQUIRE SSL")), server().tcp_url());
     let run = |mode: &str, ca: &str| {
-        finish(tool_at(&format!("{url}?{mode}&ssl_ca={folder}/{ca}"), &["run", "-w", "1h", &fresh("tls"), "true"]))
+        finish(tool_at(
+            &format!("{url}?{mode}&ssl_ca={folder}/{ca}"),
+            &["run", "-w", "1h", &unique_name("tls"), "true"],
+        ))
     };
     for mode in ["ssl_mode=verify_ca", "ssl_mode=required", ""] {
         let ran = run(mode, "ca.pem");

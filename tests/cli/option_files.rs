@@ -3,7 +3,7 @@
 use std::fs;
 
 use diesel::connection::SimpleConnection;
-use testkit::{program::Finished, world::*};
+use testkit::{common::*, program::Finished};
 
 use crate::{
     fixture::*,
@@ -49,7 +49,7 @@ fn an_option_file_selects_the_same_server_and_account_as_for_the_mariadb_client(
         "[client]\nhost     = localhost\nuser     = root\n[mysql_upgrade]\nhost     = localhost\nuser     = root"
             .into(),
     ] {
-        let name = fresh("same");
+        let name = unique_name("same");
         let query = format!(
             "SELECT COUNT(*), COUNT(DISTINCT USER) FROM {} WHERE ID IN (CONNECTION_ID(), IS_USED_LOCK('{name}'))",
             process_list()

@@ -6,9 +6,9 @@ use rustix::process::Signal;
 use testkit::{
     backend::DbConnection,
     clusters::{WITHOUT_INNODB, start},
+    common::*,
     database::Database,
     program::Program,
-    world::*,
 };
 
 use crate::{fixture::*, login::url_of, run_as_job::Job};
@@ -131,7 +131,7 @@ fn runs_and_leaders_work_on_a_server_without_innodb() {
     }
     let url = server.url().to_owned();
     let election = LeaderElection::new("x", move || DbConnection::establish(&url)).unwrap().require_writable();
-    election.campaign(SOON).unwrap().resign().unwrap();
+    election.campaign(AMPLE_TIME).unwrap().resign().unwrap();
 }
 
 /// These tests sleep, because the behaviour under test depends on how long a stall or a wait lasts.
@@ -167,12 +167,12 @@ mod slow {
 
     #[test]
     fn a_wait_without_a_time_limit_moves_to_the_new_server_after_a_failover() {
-        let (old, name) = (private_server(), fresh("dead"));
+        let (old, name) = (private_server(), unique_name("dead"));
         let (proxy, mut holder) = (Proxy::to(&old), connect_to(&old));
         assert_eq!(get_lock(&mut holder, &name, 0), Some(1));
         let mut run = Program::start(&mut tool_at(proxy.url(), &["run", &name, "true"]));
         wait_until_waiting_on(&old);
-        proxy.lead_to(server());
+        proxy.redirect_to(server());
         signal(&old, Signal::STOP);
         let start = Instant::now();
         assert_eq!(run.status(), 0, "{}", run.stderr);
@@ -183,14 +183,14 @@ mod slow {
     /// limit, an outage of 100 seconds would put the next probe 80 seconds away.
     #[test]
     fn a_wait_moves_to_a_new_server_within_a_minute_even_after_a_long_outage() {
-        let (old, new, name) = (private_server(), server(), fresh("vanished"));
+        let (old, new, name) = (private_server(), server(), unique_name("vanished"));
         let (proxy, mut holder) = (Proxy::to(&old), connect_to(&old));
         assert_eq!(get_lock(&mut holder, &name, 0), Some(1));
         let mut run = Program::start(&mut tool_at(proxy.url(), &["run", &name, "true"]));
         wait_until_waiting_on(&old);
         signal(&old, Signal::STOP);
         sleep(Duration::from_secs(102));
-        proxy.lead_to(new);
+        proxy.redirect_to(new);
         assert_eq!(run.status_within(Duration::from_secs(60)), 0, "{}", run.stderr);
     }
 
@@ -206,7 +206,7 @@ mod slow {
         run.stdout.wait_for("ran");
         let url = server.url().to_owned();
         let election = LeaderElection::new("y", move || DbConnection::establish(&url)).unwrap();
-        let leader = election.campaign(SOON).unwrap();
+        let leader = election.campaign(AMPLE_TIME).unwrap();
         let entries =
             || std::fs::read_to_string(log.path()).unwrap().to_lowercase().matches("@@global.read_only").count();
         let before = entries();
@@ -227,7 +227,7 @@ mod slow {
         let mut run = Program::start(&mut tool_at(proxy.url(), &["run", "x", "true"]));
         wait_until_waiting_on(&healthy);
         signal(&frozen, Signal::STOP);
-        proxy.lead_to(&frozen);
+        proxy.redirect_to(&frozen);
         sleep(Duration::from_secs(55));
         drop(holder);
         assert_eq!(run.status(), 0, "{}", run.stderr);

@@ -5,15 +5,15 @@ use std::{
     process::Stdio,
 };
 
-use testkit::world::{fresh, hold_elsewhere, server, skip};
+use testkit::common::{hold_elsewhere, server, skip, unique_name};
 
 use crate::fixture::*;
 
 #[test]
 fn a_closed_stdout_pipe_causes_no_panic_and_does_not_change_the_exit_status() {
     listing_server();
-    let elsewhere = hold_elsewhere(&fresh("closed"));
-    let name = fresh("also_closed");
+    let elsewhere = hold_elsewhere(&unique_name("closed"));
+    let name = unique_name("also_closed");
     let _held = hold_elsewhere(&name);
     let status = |arguments: &[&str]| {
         let (ours, theirs) = UnixStream::pair().expect("a pair of sockets");
@@ -37,7 +37,7 @@ fn a_closed_stdout_pipe_causes_no_panic_and_does_not_change_the_exit_status() {
     ] {
         assert_eq!(status(arguments), Some(0), "{arguments:?}");
     }
-    assert_eq!(status(&["holder", &fresh("free")]), Some(1));
+    assert_eq!(status(&["holder", &unique_name("free")]), Some(1));
     drop(elsewhere);
 }
 
@@ -95,7 +95,7 @@ fn a_misplaced_argument_that_looks_like_a_url_is_refused_and_not_echoed() {
             assert!(!refused.stderr.contains("topsecret"), "{}", refused.stderr);
         }
         assert_eq!(finish(bare_tool(&["doctor", url])).status, 3);
-        let no_command = finish(tool(&["run", "--name", &fresh("url"), url, "true"]));
+        let no_command = finish(tool(&["run", "--name", &unique_name("url"), url, "true"]));
         assert_eq!(no_command.status, 127);
         assert_one_message(&no_command.stderr, "the command: No such file");
     }

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use test_server::Server;
-use testkit::world::{fresh, get_lock, hold_elsewhere, id};
+use testkit::common::{get_lock, hold_elsewhere, id, unique_name};
 
 use crate::fixture::*;
 
@@ -24,7 +24,7 @@ fn other_server() -> &'static Server {
 
 #[test]
 fn quorum_shows_the_holder_on_each_node_and_whether_a_majority_is_held() {
-    let (name, here) = (fresh("quorum"), testkit::world::server().url());
+    let (name, here) = (unique_name("quorum"), testkit::common::server().url());
     let elsewhere = hold_elsewhere(&name);
     let mut there = connect_to(other_server());
     assert_eq!(get_lock(&mut there, &name, 0), Some(1));
@@ -38,7 +38,7 @@ fn quorum_shows_the_holder_on_each_node_and_whether_a_majority_is_held() {
     assert_eq!(lines[4], format!("`{name}` is held on 2 of 3 nodes, a majority"), "{}", held.stdout);
 
     drop(there);
-    testkit::world::wait_until("the lock to be free there", || {
+    testkit::common::wait_until("the lock to be free there", || {
         let partly = finish(quorum(&name, [here, other_server().url(), UNREACHABLE_URL]));
         partly.status == 69 && partly.stderr.contains("too few nodes have responded")
     });
@@ -46,7 +46,7 @@ fn quorum_shows_the_holder_on_each_node_and_whether_a_majority_is_held() {
 
 #[test]
 fn a_lock_that_is_free_on_a_majority_is_reported_as_free() {
-    let (name, here) = (fresh("quorum_free"), testkit::world::server().url());
+    let (name, here) = (unique_name("quorum_free"), testkit::common::server().url());
     let free = finish(quorum(&name, [here, other_server().url(), UNREACHABLE_URL]));
     assert_eq!((free.status, &*free.stderr), (1, ""));
     assert!(free.stdout.ends_with(&format!("\n`{name}` is free\n")), "{}", free.stdout);
@@ -54,8 +54,8 @@ fn a_lock_that_is_free_on_a_majority_is_reported_as_free() {
 
 #[test]
 fn the_nodes_in_the_environment_may_be_separated_by_several_spaces() {
-    let (here, there) = (testkit::world::server().url(), other_server().url());
-    let mut command = bare_tool(&["quorum", &fresh("quorum_blanks")]);
+    let (here, there) = (testkit::common::server().url(), other_server().url());
+    let mut command = bare_tool(&["quorum", &unique_name("quorum_blanks")]);
     command.env("NAMED_LOCK_NODES", format!(" a={here}  b={there} c={UNREACHABLE_URL} "));
     let free = finish(command);
     assert_eq!((free.status, &*free.stderr), (1, ""), "{}", free.stdout);
@@ -64,7 +64,7 @@ fn the_nodes_in_the_environment_may_be_separated_by_several_spaces() {
 /// A minority can be held by a section that is just acquiring or releasing the lock, or by another program.
 #[test]
 fn a_lock_that_is_held_on_a_minority_is_not_reported_as_free() {
-    let (name, here, third) = (fresh("quorum_partly"), testkit::world::server().url(), private_server());
+    let (name, here, third) = (unique_name("quorum_partly"), testkit::common::server().url(), private_server());
     let _held = hold_elsewhere(&name);
     let partly = finish(quorum(&name, [here, other_server().url(), third.url()]));
     assert_eq!((partly.status, &*partly.stderr), (1, ""));
@@ -73,7 +73,7 @@ fn a_lock_that_is_held_on_a_minority_is_not_reported_as_free() {
 
 #[test]
 fn a_lock_that_is_free_on_half_of_the_nodes_is_reported_as_having_no_majority() {
-    let (name, here, third) = (fresh("quorum_half"), testkit::world::server().url(), private_server());
+    let (name, here, third) = (unique_name("quorum_half"), testkit::common::server().url(), private_server());
     let half = finish(quorum(&name, [here, third.url(), UNREACHABLE_URL, UNREACHABLE_URL]));
     assert_eq!((half.status, &*half.stderr), (1, ""), "{}", half.stdout);
     let free = format!("\n`{name}` is free on 2 of 4 nodes, so no majority holds it\n");
@@ -90,7 +90,7 @@ fn a_lock_that_is_free_on_half_of_the_nodes_is_reported_as_having_no_majority() 
 /// A server that is listed as two nodes would count twice towards the majority.
 #[test]
 fn two_nodes_that_point_to_the_same_server_are_refused() {
-    let (name, here) = (fresh("quorum_same"), testkit::world::server());
+    let (name, here) = (unique_name("quorum_same"), testkit::common::server());
     let _held = hold_elsewhere(&name);
     let same = finish(quorum(&name, [here.url(), other_server().url(), here.tcp_url()]));
     assert_eq!(same.status, 64, "{}", same.stdout);
@@ -121,8 +121,8 @@ fn invalid_nodes_are_refused_without_showing_a_password() {
 
 #[test]
 fn the_nodes_may_come_from_the_environment() {
-    let here = testkit::world::server().url();
-    let mut command = bare_tool(&["quorum", &fresh("quorum_env")]);
+    let here = testkit::common::server().url();
+    let mut command = bare_tool(&["quorum", &unique_name("quorum_env")]);
     command.env("NAMED_LOCK_NODES", format!("a={here} b={UNREACHABLE_URL} c={}", other_server().url()));
     assert_eq!(finish(command).status, 1);
 }

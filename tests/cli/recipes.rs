@@ -4,7 +4,7 @@ use std::{fs, os::unix::fs::symlink};
 
 use rustix::process::Signal;
 use tempfile::TempDir;
-use testkit::{database::database, program::Program, world::*};
+use testkit::{common::*, database::database, program::Program};
 
 use crate::fixture::*;
 
@@ -128,7 +128,7 @@ mod slow {
     #[test]
     fn after_losing_the_locks_a_nested_command_gets_a_long_grace_period_only_if_both_runs_allow_it() {
         let lose_both_locks = |outer_grace: &str| {
-            let [outer, inner] = ["outer", "inner"].map(fresh);
+            let [outer, inner] = ["outer", "inner"].map(unique_name);
             // The command survives SIGTERM, and exits when its input is closed. The idle limit is long because a
             // shorter one would cap `--grace`.
             let script =

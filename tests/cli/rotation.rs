@@ -10,9 +10,9 @@ mod slow {
     use test_server::Server;
     use testkit::{
         clusters::{signal, wait_until_waiting_on},
+        common::*,
         program::Program,
         proxy::Proxy,
-        world::*,
     };
 
     use crate::{fixture::*, login::url_of};
@@ -70,7 +70,7 @@ mod slow {
         rotate(&mut root);
         run.stderr.wait_for("Access denied");
         fs::write(&file, "new\n").unwrap();
-        proxy.lead_to(&new);
+        proxy.redirect_to(&new);
         signal(&old, Signal::STOP);
         assert_eq!(run.status(), 0, "{}", run.stderr);
     }

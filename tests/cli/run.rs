@@ -8,12 +8,12 @@ use test_server::Server;
 
 use testkit::{
     clusters::wait_until_waiting_on,
-    program::Program,
-    proxy::Proxy,
-    world::{
-        assert_free, assert_free_soon, fresh, get_lock, hold_elsewhere, holder, is_alive, kill, server, skip,
+    common::{
+        assert_free, assert_free_soon, get_lock, hold_elsewhere, holder, is_alive, kill, server, skip, unique_name,
         wait_until,
     },
+    program::Program,
+    proxy::Proxy,
 };
 
 use crate::{
@@ -49,7 +49,7 @@ fn start_shell(name: &str, script: &str) -> Program {
 
 #[test]
 fn exit_status_of_the_command_is_passed_on() {
-    let name = fresh("status");
+    let name = unique_name("status");
     for expected in [0, 1, 75, 255] {
         assert_eq!(status(&name, &["--", "sh", "-c", &format!("exit {expected}")]), expected);
     }
@@ -59,19 +59,19 @@ fn exit_status_of_the_command_is_passed_on() {
 
 #[test]
 fn the_command_gets_its_arguments_and_standard_streams_unchanged() {
-    let mut program = start(&fresh("own"), &["printf", "<%s>", "a b", "--name", "-n", "$HOME", ""]);
+    let mut program = start(&unique_name("own"), &["printf", "<%s>", "a b", "--name", "-n", "$HOME", ""]);
     assert_eq!(program.status(), 0);
     program.stdout.wait_for("<a b><--name><-n><$HOME><>");
     assert_eq!(program.stderr.to_string(), "");
 
-    let mut program = start(&fresh("own"), &["cat"]);
+    let mut program = start(&unique_name("own"), &["cat"]);
     program.close_input();
     assert_eq!(program.status(), 0);
 }
 
 #[test]
 fn a_command_that_cannot_be_started_exits_with_126_or_127_and_frees_the_lock() {
-    let name = fresh("unrunnable");
+    let name = unique_name("unrunnable");
     assert_eq!(status(&name, &["no-such-command"]), 127);
     assert_eq!(status(&name, &["/etc/passwd"]), 126);
     assert_free(&name);
@@ -102,9 +102,9 @@ fn a_wrong_command_line_is_refused_before_the_server_is_queried() {
 
 #[test]
 fn commands_with_the_same_lock_name_run_one_at_a_time() {
-    let name = fresh("turns");
+    let name = unique_name("turns");
     // `mkdir` fails if the folder exists, so a command fails if it overlaps with another one.
-    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(fresh("turns"));
+    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(unique_name("turns"));
     let folder = folder.to_str().expect("a plain path");
     let arguments = ["--timeout", "2m", "--", "sh", "-c", "mkdir $0 && sleep 0.1 && rmdir $0", folder];
     let mut programs = [(); 4].map(|()| start(&name, &arguments));
@@ -114,7 +114,7 @@ fn commands_with_the_same_lock_name_run_one_at_a_time() {
 
 #[test]
 fn a_busy_lock_gives_the_conflict_exit_code_and_the_command_does_not_run() {
-    let name = fresh("busy");
+    let name = unique_name("busy");
     let elsewhere = hold_elsewhere(&name);
     let waits: [(&[&str], i32); 6] = [
         (&["-n"], 75),
@@ -139,7 +139,7 @@ fn signals_are_forwarded_to_the_command_and_the_lock_is_released_after_it_exits(
     for (signal, signal_name) in
         [(Signal::INT, "INT"), (Signal::TERM, "TERM"), (Signal::HUP, "HUP"), (Signal::QUIT, "QUIT")]
     {
-        let name = fresh("signal");
+        let name = unique_name("signal");
         let mut program = start_shell(&name, REPORT_SIGNAL);
         program.signal(signal);
         program.stdout.wait_for(&format!("got {signal_name}\n"));
@@ -150,7 +150,7 @@ fn signals_are_forwarded_to_the_command_and_the_lock_is_released_after_it_exits(
 
 #[test]
 fn a_command_started_under_nohup_still_ignores_sighup() {
-    let command = run(&fresh("nohup"), &["--", "sh", "-c", "kill -HUP $PPID $$; exit 7"]);
+    let command = run(&unique_name("nohup"), &["--", "sh", "-c", "kill -HUP $PPID $$; exit 7"]);
     let mut nohup = Command::new("nohup");
     nohup.args(command.get_args().skip_while(|arg| *arg == "--default-signal")).env("DATABASE_URL", server().url());
     assert_eq!(Program::start(&mut nohup).status(), 7);
@@ -158,7 +158,7 @@ fn a_command_started_under_nohup_still_ignores_sighup() {
 
 #[test]
 fn a_signal_ends_the_wait() {
-    let name = fresh("impatient");
+    let name = unique_name("impatient");
     let elsewhere = hold_elsewhere(&name);
     let (_, mut program) = Terminal::start(&run(&name, &["true"]));
     program.stdout.wait_for("waiting for");
@@ -196,7 +196,7 @@ fn a_wait_with_a_timeout_ends_even_if_the_server_stops_responding() {
 
 #[test]
 fn a_waiting_run_shows_the_holder_on_a_terminal() {
-    let name = fresh("shown");
+    let name = unique_name("shown");
     let elsewhere = hold_elsewhere(&name);
     let (_, mut program) = Terminal::start(&run(&name, &["echo", "my turn"]));
     program.stdout.wait_for(&format!("named-lock: waiting for `{name}` for "));
@@ -214,7 +214,7 @@ fn a_waiting_run_shows_the_holder_on_a_terminal() {
 /// the command from the terminal, so any SIGINT that the command gets was forwarded.
 #[test]
 fn a_signal_typed_at_the_terminal_is_not_sent_to_the_command_twice() {
-    let name = fresh("typed");
+    let name = unique_name("typed");
     let (mut terminal, mut program) = Terminal::start(&run(&name, &["setsid", "sh", "-c", REPORT_SIGNAL]));
     program.stdout.wait_for("ready");
     terminal.type_in("\u{3}");
@@ -228,7 +228,7 @@ fn a_signal_typed_at_the_terminal_is_not_sent_to_the_command_twice() {
 
 #[test]
 fn a_lost_lock_terminates_the_command_and_exits_with_76() {
-    let name = fresh("lost");
+    let name = unique_name("lost");
     let mut program = start_shell(&name, REPORT_SIGNAL);
     kill(holder(&name).expect("a holder"));
     program.stdout.wait_for("got TERM\n");
@@ -239,7 +239,7 @@ fn a_lost_lock_terminates_the_command_and_exits_with_76() {
 /// Ctrl-S pauses the terminal's output, which blocks any process that writes to the terminal.
 #[test]
 fn a_lost_lock_terminates_the_command_even_if_terminal_output_is_paused() {
-    let (name, folder) = (fresh("lost_on_stopped"), tempfile::tempdir().expect("a folder"));
+    let (name, folder) = (unique_name("lost_on_stopped"), tempfile::tempdir().expect("a folder"));
     let ended = folder.path().join("ended");
     // Discard the shell's stderr. Otherwise the shell would block while it reports the end of `sleep` on the paused
     // terminal.
@@ -257,14 +257,14 @@ fn a_lost_lock_terminates_the_command_even_if_terminal_output_is_paused() {
 
 #[test]
 fn on_loss_kill_kills_the_command_and_on_loss_nothing_lets_it_continue() {
-    let name = fresh("lost_and_killed");
+    let name = unique_name("lost_and_killed");
     let mut killed = start(&name, &["--on-loss", "kill", "--", "sh", "-c", "trap '' TERM; echo ready; read line"]);
     killed.stdout.wait_for("ready\n");
     kill(holder(&name).expect("a holder"));
     assert_eq!(killed.status(), 76);
     killed.stderr.wait_for("it ended with status 137");
 
-    let name = fresh("lost_and_let_be");
+    let name = unique_name("lost_and_let_be");
     let mut spared = start(&name, &["--on-loss", "nothing", "--", "sh", "-c", "echo ready; read line; echo went on"]);
     spared.stdout.wait_for("ready\n");
     kill(holder(&name).expect("a holder"));
@@ -288,7 +288,7 @@ fn a_server_shutdown_is_reported_as_a_lost_lock_while_the_command_still_runs() {
 
 #[test]
 fn a_lock_lost_just_before_the_command_exits_still_gives_status_76() {
-    let name = fresh("lost_late");
+    let name = unique_name("lost_late");
     let mut program = start_shell(&name, "echo ready; read line; exit 0");
     kill(holder(&name).expect("a holder"));
     program.close_input();
@@ -313,7 +313,7 @@ fn the_session_outlives_the_server_s_idle_timeout() {
 
 #[test]
 fn after_kill_9_the_lock_is_held_until_the_command_has_ended_too() {
-    let name = fresh("kill_9");
+    let name = unique_name("kill_9");
     let mut program = start_shell(&name, "echo ready; read line");
     program.signal(Signal::KILL);
     assert_eq!(program.status(), 128 + 9);
@@ -324,7 +324,7 @@ fn after_kill_9_the_lock_is_held_until_the_command_has_ended_too() {
 
 #[test]
 fn a_background_process_left_by_the_command_does_not_keep_the_session_open() {
-    let name = fresh("left_behind");
+    let name = unique_name("left_behind");
     let mut program = start(&name, &["--", "sh", "-c", "echo ready; read line; sleep 30 >/dev/null 2>&1 & echo $!"]);
     program.stdout.wait_for("ready\n");
     let session = holder(&name).expect("a holder");
@@ -340,7 +340,14 @@ fn a_background_process_left_by_the_command_does_not_keep_the_session_open() {
 #[test]
 fn the_exit_of_the_command_is_noticed_even_if_sigchld_is_blocked() {
     let mut command = Command::new("env");
-    command.args(["--block-signal=CHLD", env!("CARGO_BIN_EXE_named-lock"), "run", "--name", &fresh("blocked"), "true"]);
+    command.args([
+        "--block-signal=CHLD",
+        env!("CARGO_BIN_EXE_named-lock"),
+        "run",
+        "--name",
+        &unique_name("blocked"),
+        "true",
+    ]);
     let mut program = Program::start(command.env("DATABASE_URL", server().url()));
     assert_eq!(program.status(), 0, "{}", program.stderr);
 }

@@ -5,9 +5,9 @@ use std::time::{Duration, SystemTime};
 use diesel::connection::SimpleConnection;
 use serde_json::{Value, json};
 use testkit::{
+    common::{holder, kill},
     database::{Database, database},
     program::Program,
-    world::{holder, kill},
 };
 
 use crate::fixture::*;

@@ -1,9 +1,9 @@
 //! Tests the options `--permits`, `--shared` and `--exclusive` of `named-lock run`.
 
 use testkit::{
+    common::{assert_free, holder, kill, number, unique_name},
     database::database,
     program::Program,
-    world::{assert_free, fresh, holder, kill, number},
 };
 
 use crate::{fixture::*, terminal::Terminal};
@@ -45,7 +45,7 @@ fn end(mut program: Program) {
 
 #[test]
 fn as_many_commands_run_at_once_as_there_are_permits() {
-    let name = fresh("permits");
+    let name = unique_name("permits");
     let permits = &["--permits", "2"];
     let (one, two) = (start_running(&name, permits), start_running(&name, permits));
     assert!(!may_run(&name, permits));
@@ -62,7 +62,7 @@ fn as_many_commands_run_at_once_as_there_are_permits() {
 #[test]
 fn shared_commands_run_concurrently_and_an_exclusive_command_runs_alone() {
     for (shared, exclusive) in [("--shared", "--exclusive"), ("-s", "-x")] {
-        let name = fresh("shared");
+        let name = unique_name("shared");
         let (one, two) = (start_running(&name, &[shared]), start_running(&name, &[shared]));
         assert!(may_run(&name, &[shared]) && !may_run(&name, &[exclusive]));
         end(one);
@@ -77,7 +77,7 @@ fn shared_commands_run_concurrently_and_an_exclusive_command_runs_alone() {
 
 #[test]
 fn a_waiting_run_shows_the_holders_of_the_permits_on_a_terminal() {
-    let name = fresh("shown");
+    let name = unique_name("shown");
     let permits = &["--permits", "2"];
     let (one, two) = (start_running(&name, permits), start_running(&name, permits));
     let first = holder(&format!("{name}:permit#1")).expect("a holder");
@@ -94,14 +94,14 @@ fn a_waiting_run_shows_the_holders_of_the_permits_on_a_terminal() {
 
 #[test]
 fn permits_do_not_conflict_with_the_ordinary_lock_of_the_same_name() {
-    let name = fresh("kinds");
+    let name = unique_name("kinds");
     let running = [&["--permits", "1"][..], &[]].map(|options| start_running(&name, options));
     running.into_iter().for_each(end);
 }
 
 #[test]
 fn an_exclusive_run_holds_the_ordinary_lock_even_if_its_name_has_64_characters() {
-    for name in [fresh("short"), format!("{:x<64}", fresh("long"))] {
+    for name in [unique_name("short"), format!("{:x<64}", unique_name("long"))] {
         for options in [&[][..], &["-x"]] {
             let running = start_running(&name, options);
             assert!(holder(&name).is_some());
@@ -135,7 +135,7 @@ fn invalid_permit_and_sharing_options_are_refused_before_the_server_is_queried()
 
 #[test]
 fn a_lost_permit_ends_only_the_command_that_held_it() {
-    let name = fresh("lost");
+    let name = unique_name("lost");
     let permits = &["--permits", "2"];
     let (mut one, two) = (start_running(&name, permits), start_running(&name, permits));
     kill(holder(&format!("{name}:permit#1")).expect("a holder"));
@@ -146,7 +146,7 @@ fn a_lost_permit_ends_only_the_command_that_held_it() {
 
 #[test]
 fn exclusive_fenced_commands_get_increasing_tokens() {
-    let (database, name) = (database(), fresh("fenced"));
+    let (database, name) = (database(), unique_name("fenced"));
     init(&database, &["--fence"]);
     let print_token = ["sh", "-c", "echo token $NAMED_LOCK_TOKEN"];
     for expected in ["token 1\n", "token 2\n"] {

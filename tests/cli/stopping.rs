@@ -2,7 +2,7 @@
 //! the processes that it leaves behind.
 
 use rustix::process::{Signal, kill_process};
-use testkit::{database::database, program::Program, world::*};
+use testkit::{common::*, database::database, program::Program};
 
 use crate::{
     descendants::{assert_still_held, is_running, pid},
@@ -13,7 +13,7 @@ use crate::{
 /// process once it has printed "ready", and asserts that both end with `status` and `stdout`.
 #[track_caller]
 fn assert_bare_and_wrapped(line: &str, stop: impl Fn(&Program), status: i32, stdout: &str) {
-    let name = fresh("same");
+    let name = unique_name("same");
     let programs = [String::new(), format!("named-lock run {name}")].map(|lock| {
         let program = Program::start(shell(line).env("LOCK", lock));
         program.stdout.wait_for("ready\n");
@@ -70,7 +70,7 @@ fn a_trap_waits_for_a_foreground_step_but_can_stop_a_background_one() {
 
 #[test]
 fn an_orphaned_worker_gets_sigterm_but_its_child_does_not() {
-    let name = fresh("orphan");
+    let name = unique_name("orphan");
     let mut program = Program::start(&mut tool(&["run", &name, "--grace", "1h", "-c", "./worker; :"]));
     program.stdout.wait_for("ready");
     terminate(&program);
@@ -82,7 +82,7 @@ fn an_orphaned_worker_gets_sigterm_but_its_child_does_not() {
 #[test]
 fn leftover_processes_are_killed_after_the_grace_period() {
     let script = "(trap '' TERM; echo ready; sleep 30; echo survived); :";
-    let mut program = Program::start(&mut tool(&["run", &fresh("left"), "--grace", "0.1", "-c", script]));
+    let mut program = Program::start(&mut tool(&["run", &unique_name("left"), "--grace", "0.1", "-c", script]));
     program.stdout.wait_for("ready");
     terminate(&program);
     let ended = program.finish();
@@ -116,7 +116,7 @@ fn a_service_that_a_trap_starts_stays_alive_without_the_lock() {
     let script = r#"trap 'setsid sleep 60 >&- 2>&- & echo "service=$!;"
                           while [ $(cut -d" " -f6 /proc/$!/stat) != $! ]; do sleep 0.01; done; exit 0' TERM
                     echo ready; for _ in $(seq 2400); do sleep 0.1; done"#;
-    let name = fresh("service");
+    let name = unique_name("service");
     let mut program = Program::start(&mut tool(&["run", &name, "-c", script]));
     program.stdout.wait_for("ready");
     terminate(&program);
@@ -130,7 +130,7 @@ fn a_service_that_a_trap_starts_stays_alive_without_the_lock() {
 #[test]
 fn the_command_inherits_no_connection() {
     // Start both commands from the same shell, so that both inherit the same connections from other tests.
-    let listed = finish(shell(&format!("ls /dev/fd; named-lock run {} ls /dev/fd >&2", fresh("fd"))));
+    let listed = finish(shell(&format!("ls /dev/fd; named-lock run {} ls /dev/fd >&2", unique_name("fd"))));
     assert_eq!(listed.stderr, listed.stdout);
 }
 
@@ -146,7 +146,7 @@ fn sighup_used_for_a_reload_does_not_stop_background_processes_at_a_later_exit()
 fn the_child_of_a_leftover_script_gets_sigterm_in_time_for_the_script_to_clean_up() {
     let script = r#"bash -c 'trap "echo cleaned up" TERM; (echo ready; exec sleep 240)'; :"#;
     // The cleanup gets half of the grace period. 30 seconds make that long enough on a busy machine.
-    let mut program = Program::start(&mut tool(&["run", &fresh("nested"), "--grace", "30", "-c", script]));
+    let mut program = Program::start(&mut tool(&["run", &unique_name("nested"), "--grace", "30", "-c", script]));
     program.stdout.wait_for("ready");
     terminate(&program);
     assert_eq!(program.finish().stdout, "ready\ncleaned up\n");

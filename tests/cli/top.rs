@@ -10,11 +10,11 @@ use diesel_named_lock::{
 use rustix::process::Signal;
 use test_server::Server;
 use testkit::{
+    common::{id, is_mysql, wait_until},
     interrupting::InterruptingProxy,
     program::Program,
     proxy::Proxy,
     round_trips::session_status,
-    world::{id, is_mysql, wait_until},
 };
 
 use crate::{fixture::*, login::url_of, terminal::Terminal};
@@ -98,7 +98,7 @@ fn server_with_locks(count: usize) -> (Server, Vec<diesel::MysqlConnection>) {
     enable_lock_listing(&mut connect_to(&server));
     let held = (0..count).map(|number| {
         let mut conn = connect_to(&server);
-        testkit::world::get_lock(&mut conn, &format!("lock {number:02}"), 0);
+        testkit::common::get_lock(&mut conn, &format!("lock {number:02}"), 0);
         conn
     });
     let held = held.collect();
@@ -168,7 +168,7 @@ fn a_long_lock_name_is_not_truncated_if_there_is_room() {
     let (server, name) = (private_server(), "shop:import-of-the-whole-catalogue-by-ftp");
     let mut conn = connect_to(&server);
     enable_lock_listing(&mut conn);
-    testkit::world::get_lock(&mut conn, name, 0);
+    testkit::common::get_lock(&mut conn, name, 0);
     let mut top = Top::start(&server, 8);
     top.wait_for(&[name, "holds"]);
     top.terminal.type_in("q");

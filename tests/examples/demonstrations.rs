@@ -1,6 +1,6 @@
 //! Runs the examples that check their own result, and asserts that each one reports success.
 
-use testkit::world::{LONG_PATIENCE, server};
+use testkit::common::{LONG_PATIENCE, server};
 
 use crate::program::{Program, example};
 

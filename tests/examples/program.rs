@@ -2,7 +2,7 @@
 
 use std::{env, path::PathBuf, process::Command, sync::LazyLock};
 
-use testkit::world::server;
+use testkit::common::server;
 
 pub use testkit::program::Program;
 

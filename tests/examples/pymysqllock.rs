@@ -7,9 +7,9 @@ use std::{
 };
 
 use testkit::{
+    common::{assert_free, connect, number, process_list, skip_without, unique_name, wait_until},
     database::{Database, database},
     interpreters::python,
-    world::{assert_free, connect, fresh, number, process_list, skip_without, wait_until},
 };
 
 use crate::program::{Program, example};
@@ -22,7 +22,7 @@ const LANGUAGES: [&str; 6] = ["Python", "Rust", "Python", "Rust", "Python", "Rus
 #[test]
 fn pymysqllock_and_this_crate_wait_for_each_other_and_never_overlap() {
     let Some(python) = python() else { return skip_without("Python with the lock libraries") };
-    let (database, name, folder) = (database(), fresh("pymysqllock"), tempfile::tempdir().unwrap());
+    let (database, name, folder) = (database(), unique_name("pymysqllock"), tempfile::tempdir().unwrap());
     let log = folder.path().join("log");
     let (output, read) = (File::create(&log).unwrap(), || fs::read_to_string(&log).unwrap());
 

@@ -7,7 +7,7 @@ use testkit::child::{self, Child};
 use crate::{
     fixture::{Fixture, WorkResult},
     lock::Kind,
-    scenario::{Outcome::*, SOON, Scenario, scenario},
+    scenario::{AMPLE_TIME, Outcome::*, Scenario, scenario},
     sql::{PATIENCE, connect, id},
 };
 
@@ -16,12 +16,12 @@ const SIGKILL: i32 = 9;
 pub fn scenarios() -> Vec<Scenario> {
     vec![
         scenario("client_killed_while_holding", client_killed_while_holding, &[ProcessKilled])
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .since("the kill"),
         // The server may grant the lock to the dead client's session before it notices the disconnect, so the lock may
         // not be free at once.
         scenario("client_killed_while_waiting", client_killed_while_waiting, &[ProcessKilled])
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .since("the holder's release"),
     ]
 }
@@ -30,11 +30,11 @@ pub fn scenarios() -> Vec<Scenario> {
 /// as long as standard input stays open and silent.
 pub fn main(arguments: &[String]) {
     let mut conn = connect(&arguments[0]);
-    child::say(id(&mut conn));
+    child::send_to_parent(id(&mut conn));
     let kind = arguments.get(2).and_then(|arg| Kind::from_arg(arg)).expect("what to lock");
     let lock = kind.lock(&arguments[1]).timeout(PATIENCE);
     let outcome: WorkResult = lock.run(&mut conn, |_| {
-        child::say("holding");
+        child::send_to_parent("holding");
         let _ = std::io::stdin().read(&mut [0]);
         Result::Ok(())
     });
@@ -44,7 +44,7 @@ pub fn main(arguments: &[String]) {
 /// Starts a client process, and returns it with its session id.
 pub fn start(fixture: &Fixture) -> (Child, u64) {
     let mut client = Child::start(&[fixture.server.url(), &fixture.name, &fixture.kind.to_arg()], &[]);
-    let id = client.hear().parse().expect("a connection id");
+    let id = client.receive().parse().expect("a connection id");
     (client, id)
 }
 
@@ -57,7 +57,7 @@ pub fn kill(client: Child, fixture: &Fixture) {
 pub fn client_killed_while_holding(fixture: &Fixture) {
     for _ in 0..10 {
         let (mut client, session_id) = start(fixture);
-        assert_eq!(client.hear(), "holding");
+        assert_eq!(client.receive(), "holding");
         assert_eq!(fixture.holder(), Some(session_id));
         let killed = Instant::now();
         kill(client, fixture);

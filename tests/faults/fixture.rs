@@ -22,7 +22,7 @@ use testkit::backend::{Db, DbConnection};
 use crate::{
     lock::Kind,
     runner::ON_PURPOSE,
-    scenario::{AT_ONCE, Observed, Outcome, PoolConnection, SOON},
+    scenario::{AMPLE_TIME, AT_ONCE, Observed, Outcome, PoolConnection},
     sql::*,
 };
 
@@ -362,17 +362,17 @@ impl Fixture {
     }
 
     /// Checks that the pool recovered in time. The first section after the fault, which began at `start` and ran on
-    /// `session`, must have ended within `SOON`. Replaced sessions must also end within `SOON`, leaving at most one
-    /// session per pool. `known` is true if the pool kept its connection.
+    /// `session`, must have ended within `AMPLE_TIME`. Replaced sessions must also end within `AMPLE_TIME`, leaving at
+    /// most one session per pool. `known` is true if the pool kept its connection.
     pub fn check_recovery(&self, known: bool, session: u64, start: Instant) {
-        self.check(start.elapsed() < SOON, "the next section came too late");
+        self.check(start.elapsed() < AMPLE_TIME, "the next section came too late");
         let earlier: String = self.sessions.lock().unwrap().drain(..).map(|id| format!(", {id}")).collect();
         let query = format!(
             "SELECT COUNT(*) AS number FROM information_schema.PROCESSLIST WHERE ID IN (0{earlier}) AND ID <> {session}"
         );
         let other_pools = self.pools.load(Ordering::Relaxed).saturating_sub(1);
         let (fits, start) = (|| number(&mut *self.control(), &query) <= Some(other_pools.into()), Instant::now());
-        wait_until("the replaced sessions to end", || fits() || start.elapsed() > SOON);
+        wait_until("the replaced sessions to end", || fits() || start.elapsed() > AMPLE_TIME);
         self.check(fits(), "the server has more sessions than the pool");
         self.observe().pool.insert(if known { PoolConnection::Kept } else { PoolConnection::Replaced });
     }

@@ -15,7 +15,7 @@ use testkit::{
 
 use crate::{
     fixture::{Checkout, Connections, Fixture, catch},
-    scenario::{Outcome, Outcome::*, PoolConnection::*, SOON, Scenario, ServerImpact, scenario},
+    scenario::{AMPLE_TIME, Outcome, Outcome::*, PoolConnection::*, Scenario, ServerImpact, scenario},
     server,
     sql::{PATIENCE, connect},
 };
@@ -25,7 +25,7 @@ pub const PING_INTERVAL: Duration = Duration::from_millis(20);
 /// The idle limit in the scenarios that let the server end a silent session. It is this long because a busy machine can
 /// delay the pings by seconds.
 pub const IDLE_LIMIT: Duration = Duration::from_secs(10);
-pub const FREE_WHEN_IDLE: Duration = IDLE_LIMIT.saturating_add(SOON);
+pub const FREE_WHEN_IDLE: Duration = IDLE_LIMIT.saturating_add(AMPLE_TIME);
 
 /// The argument that makes a child process run this module's `main`.
 pub const CHILD: &str = "guard";
@@ -34,7 +34,7 @@ pub fn scenarios() -> Vec<Scenario> {
     vec![
         scenario("guard_kept_alive_for_a_minute", kept_alive_for_a_minute, &[Ok]).pool(&[Kept]),
         scenario("guard_connection_killed", connection_killed, &[Lost])
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .since("the kill")
             .pool(&[Replaced]),
         scenario("guard_server_killed", server_killed, &[Lost])
@@ -42,7 +42,10 @@ pub fn scenarios() -> Vec<Scenario> {
             .pool(&[Replaced])
             .server(ServerImpact::Killed),
         scenario("guard_server_stopped", server_stopped, &[Ok]).pool(&[Kept]).server(ServerImpact::Stopped),
-        scenario("guard_network_reset", network_reset, &[Lost]).free_within(SOON).since("the reset").pool(&[Replaced]),
+        scenario("guard_network_reset", network_reset, &[Lost])
+            .free_within(AMPLE_TIME)
+            .since("the reset")
+            .pool(&[Replaced]),
         scenario("guard_network_partition_then_resumed", network_partition, &[Lost])
             .free_within(FREE_WHEN_IDLE)
             .since("the silence (idle limit 10 s)")
@@ -168,24 +171,26 @@ pub fn main(arguments: &[String]) {
     let lock = NamedLock::new(&arguments[1]).expect("a valid name").idle_limit(IDLE_LIMIT);
     let guard = lock.acquire(connect(&arguments[0])).unwrap_or_else(|failed| panic!("{failed}"));
     let watched = guard.keep_alive(PING_INTERVAL).unwrap_or_else(|failed| panic!("{failed}"));
-    child::say("holding");
+    child::send_to_parent("holding");
     let _ = std::io::stdin().read(&mut [0]);
     // The test has suspended this process until its idle limit expired. The guard must now infer the loss from the
     // elapsed time, without waiting for a ping.
-    child::say(watched.is_lost());
-    child::say(watched.into_guard().release().err().is_some_and(|failed| Outcome::of(&failed.error) == Lost));
+    child::send_to_parent(watched.is_lost());
+    child::send_to_parent(
+        watched.into_guard().release().err().is_some_and(|failed| Outcome::of(&failed.error) == Lost),
+    );
 }
 
 fn client_stopped(fixture: &Fixture) {
     let mut client = Child::start(&[fixture.server.url(), &fixture.name, CHILD], &[]);
-    assert_eq!(client.hear(), "holding");
+    assert_eq!(client.receive(), "holding");
     let process = Pid::from_raw(client.id() as i32).expect("a process id");
     let stopped = Instant::now();
     kill_process(process, Signal::STOP).expect("a process that lives");
     fixture.measure_free_since(stopped);
     kill_process(process, Signal::CONT).expect("a process that lives");
-    client.go();
-    fixture.check(client.hear() == "true", "the loss was not known at once");
-    fixture.check(client.hear() == "true", "the release did not say so");
+    client.proceed();
+    fixture.check(client.receive() == "true", "the loss was not known at once");
+    fixture.check(client.receive() == "true", "the release did not say so");
     fixture.record_outcome(Lost);
 }

@@ -17,7 +17,7 @@ use testkit::proxy::Proxy;
 use crate::{
     fixture::{Checkout, Connections, Fixture, Locks, joined},
     observer::Failures,
-    scenario::{Outcome::*, PoolConnection::*, SOON, Scenario, scenario},
+    scenario::{AMPLE_TIME, Outcome::*, PoolConnection::*, Scenario, scenario},
     sql::{PATIENCE, id, wait_until},
 };
 
@@ -26,20 +26,20 @@ pub fn scenarios() -> Vec<Scenario> {
         // One of the two sections returns `Lost`. It is the second one if the server confirms the lock for the
         // hand-off before it notices the kill.
         scenario("connection_killed_at_the_hand_off", connection_killed, &[Lost, Ok])
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .pool(&[Replaced]),
         // If several checks of the lock are interrupted in a row, the first section can't prove that it held the lock.
         // It returns `Lost`, and the second section acquires the lock anew.
         scenario("query_killed_at_the_hand_off", query_killed, &[Ok])
             .allowed(&[Lost, Interrupted])
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .pool(&[Kept, Replaced]),
         // The lock must not be handed off until the server has confirmed that it is still held.
         scenario("network_partition_at_the_hand_off_then_resumed", partition_then_resumed, &[Ok]).pool(&[Kept]),
         scenario("network_partition_at_the_hand_off_then_closed", partition_then_closed, &[Lost, Ok])
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .pool(&[Replaced]),
-        scenario("network_reset_at_the_hand_off", reset, &[Lost, Ok]).free_within(SOON).pool(&[Replaced]),
+        scenario("network_reset_at_the_hand_off", reset, &[Lost, Ok]).free_within(AMPLE_TIME).pool(&[Replaced]),
         // The first section keeps the lock for a waiter that times out before the hand-off. The lock must still be
         // released.
         scenario("next_one_gives_up_at_the_hand_off", next_one_gives_up, &[Ok, Timeout]).pool(&[Kept]),

@@ -16,7 +16,7 @@ use crate::{
     fixture::{Fixture, WorkResult, joined},
     observer::Failures,
     race::Race,
-    scenario::{Outcome::*, PoolConnection::*, SOON, Scenario, scenario},
+    scenario::{AMPLE_TIME, Outcome::*, PoolConnection::*, Scenario, scenario},
     sql::*,
 };
 
@@ -25,20 +25,20 @@ pub fn scenarios() -> Vec<Scenario> {
         // The client gets its error before the killed session has ended. The server may still grant the lock to that
         // session, so the lock may not be free at once.
         scenario("connection_killed_while_waiting", connection_killed_while_waiting, &[Broken])
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .since("the holder's release")
             .pool(&[Replaced]),
         scenario("connection_killed_during_the_work", connection_killed_during_the_work, &[Lost])
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .since("the kill")
             .pool(&[Replaced]),
         scenario("connection_killed_during_a_statement", connection_killed_during_a_statement, &[WorkFailed])
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .pool(&[Replaced]),
         // The section returns `Ok` if the server confirms the release before it notices the kill.
         scenario("connection_killed_between_work_and_release", connection_killed_before_the_release, &[Lost])
             .allowed(&[Ok])
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .pool(&[Replaced]),
         scenario("query_killed_while_waiting", query_killed_while_waiting, &[Interrupted])
             .since("the holder's release")
@@ -49,11 +49,11 @@ pub fn scenarios() -> Vec<Scenario> {
         // confirmed, so the section returns `Lost`.
         scenario("query_killed_at_the_moment_of_the_grant", query_killed_at_the_grant, &[Ok, Interrupted])
             .allowed(&[Lost, Broken])
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .pool(&[Kept, Replaced]),
         scenario("query_killed_at_the_release", query_killed_at_the_release, &[Ok])
             .allowed(&[Lost])
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .pool(&[Kept, Replaced]),
     ]
 }

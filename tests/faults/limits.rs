@@ -13,7 +13,7 @@ use crate::{
     fixture::{Fixture, joined},
     observer::Failures,
     race::Race,
-    scenario::{AT_ONCE, Outcome::*, PoolConnection::*, SOON, Scenario, ServerImpact, scenario},
+    scenario::{AMPLE_TIME, AT_ONCE, Outcome::*, PoolConnection::*, Scenario, ServerImpact, scenario},
     sql::{get_lock, release_lock},
 };
 
@@ -21,7 +21,7 @@ pub fn scenarios() -> Vec<Scenario> {
     let mysql = !Product::wanted().is_mariadb();
     vec![
         scenario("wait_timeout_passes_during_the_work", wait_timeout_passes, &[Lost])
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .pool(&[Replaced]),
         // MySQL's `max_execution_time` does not cut the wait for a lock short, but MariaDB's `max_statement_time`
         // does.
@@ -36,12 +36,12 @@ pub fn scenarios() -> Vec<Scenario> {
         // releases the lock or ends the session.
         scenario("time_limit_at_the_moment_of_the_grant", time_limit_at_the_grant, &[Ok, Timeout])
             .allowed(if mysql { &[Broken] } else { &[] })
-            .free_within(if mysql { SOON } else { AT_ONCE })
+            .free_within(if mysql { AMPLE_TIME } else { AT_ONCE })
             .pool(if mysql { &[Kept, Replaced] } else { &[Kept] }),
         // When the server resumes, the timeout and the grant are both due. The timeout usually wins.
         scenario("time_limit_and_grant_in_one_moment", time_limit_and_grant, &[Timeout])
             .allowed(if mysql { &[Ok, Broken] } else { &[Ok] })
-            .free_within(if mysql { SOON } else { AT_ONCE })
+            .free_within(if mysql { AMPLE_TIME } else { AT_ONCE })
             .pool(if mysql { &[Kept, Replaced] } else { &[Kept] })
             .server(ServerImpact::Stopped),
     ]

@@ -2,8 +2,8 @@
 //!
 //! Each scenario declares what the caller gets, how soon another session can acquire the lock, and which connection the
 //! pool returns afterwards. In addition, the closure's value or error must never be lost, and an unrelated session must
-//! be unharmed. After the fault, the pool's next section must succeed within `SOON`, and the sessions that the pool has
-//! replaced must end within `SOON`.
+//! be unharmed. After the fault, the pool's next section must succeed within `AMPLE_TIME`, and the sessions that the
+//! pool has replaced must end within `AMPLE_TIME`.
 //!
 //! Run `cargo test --test faults --all-features [PART OF A NAME]`, which prints a report at the end. `TEST_SERVER`
 //! selects the server.

@@ -11,14 +11,14 @@ use testkit::proxy::Proxy;
 
 use crate::{
     fixture::{Connections, Fixture, joined},
-    scenario::{Outcome::*, PoolConnection::*, SOON, Scenario, scenario},
+    scenario::{AMPLE_TIME, Outcome::*, PoolConnection::*, Scenario, scenario},
     sql::{id, release_lock, wait_until},
 };
 
 /// The `wait_timeout` of the session in `partition_to_the_server_for_ever`. The server ends the session after this much
 /// idle time.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(1);
-pub const FREE_AFTER_WAIT_TIMEOUT: Duration = WAIT_TIMEOUT.saturating_add(SOON);
+pub const FREE_AFTER_WAIT_TIMEOUT: Duration = WAIT_TIMEOUT.saturating_add(AMPLE_TIME);
 
 pub fn scenarios() -> Vec<Scenario> {
     vec![
@@ -26,7 +26,7 @@ pub fn scenarios() -> Vec<Scenario> {
         scenario("network_partition_while_holding_then_resumed", partition_while_holding_then_resumed, &[Ok])
             .pool(&[Kept]),
         scenario("network_partition_while_holding_then_closed", partition_while_holding_then_closed, &[Lost])
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .since("the close")
             .pool(&[Replaced]),
         // This simulates the death of the client's host, which the server notices only through its own timeouts.
@@ -37,17 +37,17 @@ pub fn scenarios() -> Vec<Scenario> {
         scenario("network_partition_while_waiting_then_resumed", partition_while_waiting_then_resumed, &[Ok])
             .pool(&[Kept]),
         scenario("network_partition_at_the_grant_then_closed", partition_at_the_grant_then_closed, &[Broken])
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .since("the close")
             .pool(&[Replaced]),
         scenario("network_reset_while_holding", reset_while_holding, &[Lost])
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .since("the reset")
             .pool(&[Replaced]),
         // The server may grant the lock to the session before it notices the reset, so the lock may not be free at
         // once.
         scenario("network_reset_while_waiting", reset_while_waiting, &[Broken])
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .since("the holder's release")
             .pool(&[Replaced]),
     ]

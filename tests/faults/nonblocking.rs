@@ -17,7 +17,7 @@ use testkit::{
 use crate::{
     async_fixture::{AsyncFixture, Conn},
     fixture::{Fixture, WorkResult, joined},
-    scenario::{Outcome::*, PoolConnection::*, SOON, Scenario, ServerImpact, scenario},
+    scenario::{AMPLE_TIME, Outcome::*, PoolConnection::*, Scenario, ServerImpact, scenario},
     server, servers,
 };
 
@@ -36,15 +36,15 @@ pub fn scenarios() -> Vec<Scenario> {
             .pool(&[Kept])
             .server(ServerImpact::Stopped),
         scenario("async_connection_killed_while_waiting", connection_killed_while_waiting, &[Broken])
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .since("the holder's release")
             .pool(&[Replaced]),
         scenario("async_connection_killed_in_the_closure", connection_killed, &[Lost])
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .since("the kill")
             .pool(&[Replaced]),
         scenario("async_connection_killed_during_a_statement", connection_killed_during_a_statement, &[WorkFailed])
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .pool(&[Replaced]),
         scenario("async_query_killed_while_waiting", query_killed_while_waiting, &[Interrupted])
             .since("the holder's release")
@@ -52,41 +52,41 @@ pub fn scenarios() -> Vec<Scenario> {
         scenario("async_query_killed_during_a_statement", query_killed_during_a_statement, &[WorkFailed]).pool(&[Kept]),
         scenario("async_release_killed_several_times", release_killed_several_times, &[Ok]).pool(&[Kept]),
         scenario("async_release_killed_beyond_the_bound", release_killed_beyond_the_bound, &[Lost])
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .pool(&[Replaced]),
         scenario("async_network_partition_at_the_release_then_resumed", network_partition_then_resumed, &[Ok])
             .pool(&[Kept]),
         // The section waits at most 10 s for the response to its release, and then at most 1 s for its session to be
         // killed.
         scenario("async_network_partition_at_the_release_for_ever", network_partition_for_ever, &[Lost])
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .since("the close")
             .pool(&[Replaced]),
         scenario("async_network_reset_in_the_closure", network_reset, &[Lost])
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .since("the reset")
             .pool(&[Replaced]),
         // The request to kill the session reaches the server as soon as the partition ends.
         scenario("async_network_partition_and_dropped_in_the_closure", network_partition_and_dropped, &[Dropped])
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .since("the end of the silence")
             .pool(&[Replaced]),
         scenario("async_dropped_while_waiting", dropped_while_waiting, &[Dropped])
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .since("the holder's release")
             .pool(&[Replaced]),
         scenario("async_dropped_in_the_closure", dropped_in_the_closure, &[Dropped])
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .since("the drop")
             .pool(&[Replaced]),
         scenario("async_dropped_during_a_statement", dropped_during_a_statement, &[Dropped])
-            .free_within(SOON.saturating_add(STATEMENT_DURATION))
+            .free_within(AMPLE_TIME.saturating_add(STATEMENT_DURATION))
             .since("the drop (a statement of 20 s)")
             .pool(&[Replaced]),
         // The `NamedLockPool` uses a second connection to kill the running statement, so the lock is free long before
         // that statement would end.
         scenario("async_dropped_in_turn_during_a_statement", dropped_in_turn_during_a_statement, &[Dropped])
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .since("the drop (a statement of 600 s)")
             .pool(&[Replaced]),
     ]
@@ -98,7 +98,7 @@ fn server_killed(fixture: &Fixture) {
     let async_fixture = AsyncFixture::at(fixture, network.url());
     let (mut conn, _) = async_fixture.checkout();
     async_fixture.section(&mut conn, || {
-        network.lead_to(&next);
+        network.redirect_to(&next);
         server::kill(&fixture.server);
     });
     fixture.move_to(&next);

@@ -18,7 +18,7 @@ use diesel::{
 use crate::{
     fixture::{Fixture, WorkResult},
     runner::ON_PURPOSE,
-    scenario::{Outcome::*, PoolConnection::*, SOON, Scenario, scenario},
+    scenario::{AMPLE_TIME, Outcome::*, PoolConnection::*, Scenario, scenario},
     sql::number,
 };
 
@@ -29,16 +29,16 @@ pub fn scenarios() -> Vec<Scenario> {
         scenario("panic_in_a_transaction_of_the_work", panic_in_a_transaction, &[Panicked]).pool(&[Kept]),
         // A panic in a hook leaves Diesel in the middle of a statement, so the connection may or may not be reusable.
         scenario("panic_in_a_hook_at_the_acquire", hook_panics_at_the_acquire, &[Panicked])
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .pool(&[Kept, Replaced]),
         scenario("panic_in_a_hook_at_the_release", hook_panics_at_the_release, &[Panicked])
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .pool(&[Kept, Replaced]),
         scenario("panic_in_a_hook_at_every_statement", hook_panics_at_every_statement, &[Panicked])
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .pool(&[Replaced]),
         scenario("panic_in_a_hook_from_the_release_on", hook_panics_from_the_release_on, &[Panicked])
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .pool(&[Replaced]),
     ]
 }

@@ -15,7 +15,7 @@ use crate::{
     lock::Kind::*,
     network::{self, FREE_AFTER_WAIT_TIMEOUT},
     nonblocking,
-    scenario::{Outcome::*, PoolConnection::*, SOON, Scenario, ServerImpact, scenario},
+    scenario::{AMPLE_TIME, Outcome::*, PoolConnection::*, Scenario, ServerImpact, scenario},
     server,
     sql::{PATIENCE, id, wait_until},
 };
@@ -37,12 +37,12 @@ pub fn scenarios() -> Vec<Scenario> {
         // These scenarios are slow because they wait for timeouts, so they start first.
         scenario("permit_first_in_line_network_partition_for_ever", first_waiter_partitioned, &[Broken, Ok])
             .with_kind(Permit)
-            .free_within(WAIT_TIMEOUT + SOON)
+            .free_within(WAIT_TIMEOUT + AMPLE_TIME)
             .since("the silence (wait_timeout 10 s)")
             .pool(&[Replaced]),
         scenario("exclusive_first_in_line_network_partition_for_ever", first_waiter_partitioned, &[Broken, Ok])
             .with_kind(Exclusive)
-            .free_within(TIMEOUT + WAIT_TIMEOUT + SOON)
+            .free_within(TIMEOUT + WAIT_TIMEOUT + AMPLE_TIME)
             .since("the silence (timeout 15 s, wait_timeout 10 s)")
             .pool(&[Replaced]),
         scenario("permit_server_killed_with_a_line", server_killed_with_a_line, &[Lost, Broken])
@@ -78,20 +78,20 @@ pub fn scenarios() -> Vec<Scenario> {
         // The following scenarios repeat the faults that are tested for an ordinary lock.
         scenario("permit_client_killed_while_holding", client::client_killed_while_holding, &[ProcessKilled])
             .with_kind(Permit)
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .since("the kill"),
         scenario("exclusive_client_killed_while_holding", client::client_killed_while_holding, &[ProcessKilled])
             .with_kind(Exclusive)
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .since("the kill"),
         scenario("permit_connection_killed_during_the_work", killed::connection_killed_during_the_work, &[Lost])
             .with_kind(Permit)
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .since("the kill")
             .pool(&[Replaced]),
         scenario("exclusive_connection_killed_during_the_work", killed::connection_killed_during_the_work, &[Lost])
             .with_kind(Exclusive)
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .since("the kill")
             .pool(&[Replaced]),
         scenario("permit_query_killed_during_a_statement", killed::query_killed_during_a_statement, &[WorkFailed])
@@ -113,7 +113,7 @@ pub fn scenarios() -> Vec<Scenario> {
             &[Lost],
         )
         .with_kind(Permit)
-        .free_within(SOON)
+        .free_within(AMPLE_TIME)
         .since("the close")
         .pool(&[Replaced]),
         scenario(
@@ -122,101 +122,101 @@ pub fn scenarios() -> Vec<Scenario> {
             &[Lost],
         )
         .with_kind(Exclusive)
-        .free_within(SOON)
+        .free_within(AMPLE_TIME)
         .since("the close")
         .pool(&[Replaced]),
         scenario("permit_network_reset_while_holding", network::reset_while_holding, &[Lost])
             .with_kind(Permit)
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .since("the reset")
             .pool(&[Replaced]),
         scenario("exclusive_network_reset_while_holding", network::reset_while_holding, &[Lost])
             .with_kind(Exclusive)
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .since("the reset")
             .pool(&[Replaced]),
         scenario("async_permit_connection_killed_in_the_closure", nonblocking::connection_killed, &[Lost])
             .with_kind(Permit)
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .since("the kill")
             .pool(&[Replaced]),
         scenario("async_permit_dropped_in_the_closure", nonblocking::dropped_in_the_closure, &[Dropped])
             .with_kind(Permit)
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .since("the drop")
             .pool(&[Replaced]),
         scenario("async_exclusive_dropped_in_the_closure", nonblocking::dropped_in_the_closure, &[Dropped])
             .with_kind(Exclusive)
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .since("the drop")
             .pool(&[Replaced]),
         scenario("async_permit_first_in_line_dropped", nonblocking::dropped_while_waiting, &[Dropped])
             .with_kind(Permit)
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .since("the holder's release")
             .pool(&[Replaced]),
         scenario("async_exclusive_first_in_line_dropped", nonblocking::dropped_while_waiting, &[Dropped])
             .with_kind(Exclusive)
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .since("the holder's release")
             .pool(&[Replaced]),
         // When the holder is killed, the waiter must get the lock.
         scenario("permit_connection_killed_with_a_line", holder_killed, &[Lost, Ok])
             .with_kind(Permit)
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .since("the kill (for the next in line)")
             .pool(&[Replaced]),
         scenario("exclusive_connection_killed_with_a_line", holder_killed, &[Lost, Ok])
             .with_kind(Exclusive)
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .since("the kill (for the next in line)")
             .pool(&[Replaced]),
         scenario("permit_client_killed_with_a_line", holder_client_killed, &[ProcessKilled, Ok])
             .with_kind(Permit)
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .since("the kill (for the next in line)"),
         scenario("exclusive_client_killed_with_a_line", holder_client_killed, &[ProcessKilled, Ok])
             .with_kind(Exclusive)
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .since("the kill (for the next in line)"),
         // When the first waiter fails, the second waiter must get the lock.
         scenario("permit_first_in_line_connection_killed", first_waiter_killed, &[Broken, Ok])
             .with_kind(Permit)
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .since("the kill (for the one behind)")
             .pool(&[Replaced]),
         scenario("exclusive_first_in_line_connection_killed", first_waiter_killed, &[Broken, Ok])
             .with_kind(Exclusive)
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .since("the kill (for the one behind)")
             .pool(&[Replaced]),
         scenario("permit_first_in_line_query_killed", first_waiter_query_killed, &[Interrupted, Ok])
             .with_kind(Permit)
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .since("the kill (for the one behind)")
             .pool(&[Kept]),
         scenario("exclusive_first_in_line_query_killed", first_waiter_query_killed, &[Interrupted, Ok])
             .with_kind(Exclusive)
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .since("the kill (for the one behind)")
             .pool(&[Kept]),
         // A waiter for a permit polls, so the server notices the dead client at the end of the current poll.
         scenario("permit_first_in_line_client_killed", first_waiter_client_killed, &[ProcessKilled, Ok])
             .with_kind(Permit)
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .since("the kill (for the one behind)"),
         scenario("exclusive_first_in_line_client_killed", first_waiter_client_killed, &[ProcessKilled, Ok])
             .with_kind(Exclusive)
-            .free_within(DISCONNECT_CHECK_INTERVAL + SOON)
+            .free_within(DISCONNECT_CHECK_INTERVAL + AMPLE_TIME)
             .since("the kill (for the one behind)"),
         scenario("permit_first_in_line_network_reset", first_waiter_reset, &[Broken, Ok])
             .with_kind(Permit)
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .since("the reset (for the one behind)")
             .pool(&[Replaced]),
         scenario("exclusive_first_in_line_network_reset", first_waiter_reset, &[Broken, Ok])
             .with_kind(Exclusive)
-            .free_within(DISCONNECT_CHECK_INTERVAL + SOON)
+            .free_within(DISCONNECT_CHECK_INTERVAL + AMPLE_TIME)
             .since("the reset (for the one behind)")
             .pool(&[Replaced]),
     ]
@@ -284,7 +284,7 @@ fn holder_killed(fixture: &Fixture) {
 fn holder_client_killed(fixture: &Fixture) {
     for _ in 0..5 {
         let (mut client, _) = client::start(fixture);
-        assert_eq!(client.hear(), "holding");
+        assert_eq!(client.receive(), "holding");
         thread::scope(|scope| {
             let waiter = NextWaiter::start(scope, fixture);
             until_in_line(fixture, &waiter);

@@ -16,7 +16,7 @@ use testkit::{backend::DbConnection, interrupting::InterruptingProxy};
 
 use crate::{
     fixture::{Connections, Fixture, Manager, joined},
-    scenario::{Outcome::*, PoolConnection::*, SOON, Scenario, scenario},
+    scenario::{AMPLE_TIME, Outcome::*, PoolConnection::*, Scenario, scenario},
     sql::PATIENCE,
 };
 
@@ -24,23 +24,23 @@ pub fn scenarios() -> Vec<Scenario> {
     vec![
         // A second caller is waiting for the pool's only connection when that connection dies. It must get a new one.
         scenario("pool_of_one_with_a_caller_waiting", pool_of_one_with_a_caller_waiting, &[Lost])
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .pool(&[Replaced]),
         // This pool does not test its connections, so it replaces a dead connection only if the crate marks it as
         // broken.
         scenario("pool_without_a_test_killed_during_the_work", untested_killed_during_the_work, &[Lost])
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .pool(&[Replaced]),
         scenario("pool_without_a_test_killed_while_waiting", untested_killed_while_waiting, &[Broken])
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .since("the holder's release")
             .pool(&[Replaced]),
         scenario("pool_without_a_test_killed_in_failing_work", untested_killed_in_failing_work, &[WorkFailed])
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .pool(&[Replaced]),
         // This pool never closes the connection, so the crate itself must end the session to free the lock.
         scenario("pool_that_keeps_removed_connections", pool_that_keeps_removed_connections, &[Lost])
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .pool(&[Replaced]),
     ]
 }

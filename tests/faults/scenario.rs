@@ -15,7 +15,7 @@ pub const AT_ONCE: Duration = Duration::ZERO;
 
 /// The time allowed for the server to end a session. That normally takes milliseconds, but on a busy machine any of the
 /// threads involved may stall for seconds.
-pub const SOON: Duration = Duration::from_secs(20);
+pub const AMPLE_TIME: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Clone)]
 pub struct Scenario {

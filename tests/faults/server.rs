@@ -16,7 +16,7 @@ use testkit::{
 
 use crate::{
     fixture::{Checkout, Fixture, joined},
-    scenario::{Outcome::*, PoolConnection::*, SOON, Scenario, ServerImpact, scenario},
+    scenario::{AMPLE_TIME, Outcome::*, PoolConnection::*, Scenario, ServerImpact, scenario},
     servers,
     sql::PATIENCE,
 };
@@ -24,7 +24,7 @@ use crate::{
 const STOP_DURATION: Duration = Duration::from_millis(1500);
 
 /// The timeout of a waiting section. It is long enough for the test to see the wait and stop the server first.
-const TIMEOUT: Duration = SOON;
+const TIMEOUT: Duration = AMPLE_TIME;
 
 pub fn scenarios() -> Vec<Scenario> {
     vec![
@@ -55,7 +55,7 @@ pub fn with_server_killed(fixture: &Fixture, section: impl FnOnce(Checkout, &dyn
     let pool = fixture.pool_at(network.url());
     let (conn, _) = fixture.checkout(&pool);
     let conn = section(conn, &|| {
-        network.lead_to(&next);
+        network.redirect_to(&next);
         kill(&fixture.server);
     });
     fixture.move_to(&next);

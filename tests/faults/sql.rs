@@ -9,7 +9,7 @@ use diesel::{
 };
 use diesel_named_lock::NamedLockConnection;
 use testkit::backend::{Db, DbConnection};
-pub use testkit::world::{PATIENCE, id, number, wait_until};
+pub use testkit::common::{PATIENCE, id, number, wait_until};
 
 #[derive(QueryableByName)]
 struct Number {

@@ -15,7 +15,7 @@ use testkit::child::{self, Child};
 use crate::{
     fixture::Fixture,
     guards::{FREE_WHEN_IDLE, IDLE_LIMIT, PING_INTERVAL},
-    scenario::{Outcome::*, SOON, Scenario, scenario},
+    scenario::{AMPLE_TIME, Outcome::*, Scenario, scenario},
     sql::{PATIENCE, connect, get_lock, wait_until},
 };
 
@@ -27,7 +27,7 @@ const NEVER_RELEASES: &str = "does not";
 pub fn scenarios() -> Vec<Scenario> {
     vec![
         scenario("started_process_outlives_its_killed_client", outlives_its_killed_client, &[ProcessKilled])
-            .free_within(SOON)
+            .free_within(AMPLE_TIME)
             .since("the end of the started process"),
         scenario("started_process_and_killed_client_with_an_idle_limit", with_an_idle_limit, &[ProcessKilled])
             .free_within(FREE_WHEN_IDLE)
@@ -52,24 +52,24 @@ pub fn main(arguments: &[String]) {
     command.args(["-f", "/dev/null", "--pid", parent]);
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     let mut subprocess = command.spawn().expect("tail");
-    child::say(subprocess.id());
+    child::send_to_parent(subprocess.id());
     if releases != RELEASES {
         loop {
             thread::park();
         }
     }
     let mut conn = watched.into_guard().release().unwrap_or_else(|failed| panic!("{failed}"));
-    child::say("released");
+    child::send_to_parent("released");
     subprocess.wait().expect("its end");
     let again = conn.with_named_lock(&**name, Duration::ZERO, |_| Result::<_, NamedLockError>::Ok(()));
-    child::say(again.is_ok());
+    child::send_to_parent(again.is_ok());
 }
 
 /// Starts a client that holds the lock, and returns the client together with its subprocess.
 fn start(fixture: &Fixture, releases: &str, idle_limit: &str) -> (Child, Subprocess) {
     let parent = std::process::id().to_string();
     let mut client = Child::start(&[fixture.server.url(), &fixture.name, CHILD, releases, idle_limit, &parent], &[]);
-    let subprocess = client.hear().parse().expect("a process id");
+    let subprocess = client.receive().parse().expect("a process id");
     (client, Subprocess(Pid::from_raw(subprocess).expect("a process id")))
 }
 
@@ -119,9 +119,9 @@ fn with_an_idle_limit(fixture: &Fixture) {
 
 fn while_the_guard_is_released(fixture: &Fixture) {
     let (mut client, subprocess) = start(fixture, RELEASES, "");
-    assert_eq!(client.hear(), "released");
+    assert_eq!(client.receive(), "released");
     fixture.measure_free_from_now();
     subprocess.kill();
-    fixture.check(client.hear() == "true", "the connection is not healthy when the started process has ended");
+    fixture.check(client.receive() == "true", "the connection is not healthy when the started process has ended");
     fixture.record_outcome(Ok);
 }

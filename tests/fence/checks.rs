@@ -10,7 +10,7 @@ use diesel::{
 };
 use diesel_named_lock::fence::{self, FenceError};
 
-use testkit::{backend::DbConnection, round_trips::round_trips_of, world::*};
+use testkit::{backend::DbConnection, common::*, round_trips::round_trips_of};
 
 use crate::fixture::*;
 
@@ -21,7 +21,7 @@ fn check(conn: &mut DbConnection, name: &str, token: u64) -> Result<(), FenceErr
 
 #[test]
 fn the_newest_token_passes_and_an_older_one_is_stale() {
-    let (database, name) = (database_with_fences(), fresh("checked"));
+    let (database, name) = (database_with_fences(), unique_name("checked"));
     let (mut holder, mut writer) = (database.connect(), database.connect());
     let newest = tokens(&mut holder, &[&name, &name])[1];
     check(&mut writer, &name, newest).unwrap();
@@ -41,7 +41,7 @@ fn the_newest_token_passes_and_an_older_one_is_stale() {
 
 #[test]
 fn a_token_that_was_never_issued_is_refused() {
-    let (database, name) = (database_with_fences(), fresh("unknown"));
+    let (database, name) = (database_with_fences(), unique_name("unknown"));
     let mut conn = database.connect();
     let refused = |conn: &mut _| match check(conn, &name, 7) {
         Err(FenceError::Unknown { current, .. }) => current,
@@ -54,7 +54,7 @@ fn a_token_that_was_never_issued_is_refused() {
 
 #[test]
 fn a_check_outside_of_a_transaction_is_refused_before_any_io() {
-    let (mut conn, name) = (connect(), fresh("outside"));
+    let (mut conn, name) = (connect(), unique_name("outside"));
     let own = id(&mut conn);
     kill(own);
     wait_until("the session to end", || !is_alive(own));
@@ -64,10 +64,10 @@ fn a_check_outside_of_a_transaction_is_refused_before_any_io() {
 
 #[test]
 fn a_writer_with_a_stale_token_writes_nothing() {
-    let (database, name) = (database_with_fences(), fresh("late"));
+    let (database, name) = (database_with_fences(), unique_name("late"));
     let (mut holder, mut writer) = (database.connect(), database.connect());
     holder.batch_execute("CREATE TABLE reports (id INT)").unwrap();
-    let late: Result<(), FenceError> = holder.with_fenced_lock(&name, SOON, |holder, token| {
+    let late: Result<(), FenceError> = holder.with_fenced_lock(&name, AMPLE_TIME, |holder, token| {
         let own = id(holder);
         kill(own);
         wait_until("the session to end", || !is_alive(own));
@@ -84,7 +84,7 @@ fn a_writer_with_a_stale_token_writes_nothing() {
 
 #[test]
 fn no_newer_token_is_issued_between_a_check_and_its_commit() {
-    let (database, name) = (database_with_fences(), fresh("between"));
+    let (database, name) = (database_with_fences(), unique_name("between"));
     let (mut next, mut writer) = (database.connect(), database.connect());
     next.batch_execute("CREATE TABLE reports (id INT)").unwrap();
     let (token, next_id) = (token(&mut next, &name), id(&mut next));
@@ -92,7 +92,7 @@ fn no_newer_token_is_issued_between_a_check_and_its_commit() {
         let written: Result<_, FenceError> = writer.transaction(|writer| {
             fence::check(writer, &name, fencing_token(token))?;
             let seen = scope.spawn(|| {
-                next.with_fenced_lock(&name, SOON, |next, newer| {
+                next.with_fenced_lock(&name, AMPLE_TIME, |next, newer| {
                     Ok::<_, FenceError>((newer.get(), number(next, "SELECT COUNT(*) AS number FROM reports")))
                 })
             });
@@ -107,7 +107,7 @@ fn no_newer_token_is_issued_between_a_check_and_its_commit() {
 
 #[test]
 fn checks_in_opposite_orders_fail_one_transaction_with_a_deadlock_error() {
-    let (database, a, b) = (database_with_fences(), fresh("a"), fresh("b"));
+    let (database, a, b) = (database_with_fences(), unique_name("a"), unique_name("b"));
     tokens(&mut database.connect(), &[&a, &b]);
     let both = Barrier::new(2);
     let check_both = |first: &str, second: &str| -> Result<(), FenceError> {
@@ -136,7 +136,7 @@ fn checks_in_opposite_orders_fail_one_transaction_with_a_deadlock_error() {
 #[test]
 fn concurrent_sections_and_checks_do_not_deadlock() {
     const ROUNDS: u32 = 60;
-    let (database, name) = (database_with_fences(), fresh("side"));
+    let (database, name) = (database_with_fences(), unique_name("side"));
     database.connect().batch_execute("CREATE TABLE counter (n INT); INSERT INTO counter VALUES (0)").unwrap();
     let both = &|thread: u32| {
         let (mut holder, mut writer) = (database.connect(), database.connect());
@@ -144,7 +144,7 @@ fn concurrent_sections_and_checks_do_not_deadlock() {
             let missing = check(&mut writer, &format!("{name}_{round}_{thread}"), 1);
             assert!(matches!(missing, Err(FenceError::Unknown { current: None, .. })), "{missing:?}");
             let section: Result<_, FenceError> =
-                holder.with_fenced_lock(format!("{name}_{}", round / 2), SOON, |_, token| {
+                holder.with_fenced_lock(format!("{name}_{}", round / 2), AMPLE_TIME, |_, token| {
                     writer.transaction(|writer| {
                         fence::check(writer, format!("{name}_{}", round / 2), token)?;
                         Ok(sql_query("UPDATE counter SET n = n + 1").execute(writer)?)
@@ -160,7 +160,7 @@ fn concurrent_sections_and_checks_do_not_deadlock() {
 
 #[test]
 fn a_check_works_within_a_test_transaction() {
-    let (database, name) = (database_with_fences(), fresh("test_transaction"));
+    let (database, name) = (database_with_fences(), unique_name("test_transaction"));
     let mut conn = database.connect();
     conn.begin_test_transaction().unwrap();
     let token = token(&mut conn, &name);
@@ -169,7 +169,7 @@ fn a_check_works_within_a_test_transaction() {
 
 #[test]
 fn a_check_that_passes_prepares_and_executes_one_statement() {
-    let (database, name) = (database_with_fences(), fresh("cost"));
+    let (database, name) = (database_with_fences(), unique_name("cost"));
     let mut conn = database.connect();
     let token = fencing_token(token(&mut conn, &name));
     begin(&mut conn).unwrap();

@@ -7,7 +7,7 @@ use test_server::{Product, Server};
 
 use testkit::{
     backend::DbConnection,
-    world::{PATIENCE, SOON},
+    common::{AMPLE_TIME, PATIENCE},
 };
 
 use crate::fixture::*;
@@ -26,7 +26,7 @@ fn connect(server: &Server) -> DbConnection {
 fn kill(server: &Server) {
     let pid = server.pid().and_then(|pid| Pid::from_raw(pid as i32)).expect("a process");
     kill_process(pid, Signal::KILL).expect("SIGKILL");
-    assert!(server.ends_within(SOON), "the server outlived SIGKILL");
+    assert!(server.ends_within(AMPLE_TIME), "the server outlived SIGKILL");
 }
 
 #[test]
@@ -34,7 +34,7 @@ fn tokens_continue_after_a_crash_and_a_restart_of_the_server() {
     let mut server = server_with_fences();
     assert_eq!(tokens(&mut connect(&server), &["stock", "stock"]), [1, 2]);
     // Crash the server immediately after it has issued a token.
-    let late: Result<(), FenceError> = connect(&server).with_fenced_lock("stock", SOON, |_, token| {
+    let late: Result<(), FenceError> = connect(&server).with_fenced_lock("stock", AMPLE_TIME, |_, token| {
         assert_eq!(token.get(), 3);
         kill(&server);
         Ok(())

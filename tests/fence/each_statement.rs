@@ -2,7 +2,7 @@
 
 use diesel::connection::SimpleConnection;
 use diesel_named_lock::{NamedLockExt, fence};
-use testkit::{refusals::refusals, world::*};
+use testkit::{common::*, statement_failures::statement_failures};
 
 use crate::fixture::*;
 
@@ -10,9 +10,9 @@ use crate::fixture::*;
 fn a_token_that_was_returned_is_committed() {
     let database = database_with_fences();
     for before in ["DO 0", "BEGIN"] {
-        for refusal in refusals(&database.tcp_url()) {
-            let (name, mut conn) = (fresh("each"), refusal.connect());
-            let issued = conn.with_named_lock(&name, SOON, |conn| {
+        for failure in statement_failures(&database.tcp_url()) {
+            let (name, mut conn) = (unique_name("each"), failure.connect());
+            let issued = conn.with_named_lock(&name, AMPLE_TIME, |conn| {
                 conn.batch_execute(before)?;
                 fence::next_token(conn, &name)
             });

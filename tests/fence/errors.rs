@@ -6,18 +6,18 @@ use diesel_named_lock::{
     fence::{self, FenceError},
 };
 
-use testkit::{backend::DbConnection, world::*};
+use testkit::{backend::DbConnection, common::*};
 
 use crate::fixture::*;
 
 fn section_error(conn: &mut DbConnection, name: &str) -> FenceError {
-    conn.with_fenced_lock(name, SOON, |_, _| -> Result<(), FenceError> { unreachable!("there is no token") })
+    conn.with_fenced_lock(name, AMPLE_TIME, |_, _| -> Result<(), FenceError> { unreachable!("there is no token") })
         .unwrap_err()
 }
 
 #[test]
 fn without_the_table_the_error_names_the_migration() {
-    let (database, name) = (database(), fresh("no_table"));
+    let (database, name) = (database(), unique_name("no_table"));
     let mut conn = database.connect();
     let section = section_error(&mut conn, &name);
     let check = conn.transaction(|conn| fence::check(conn, &name, fencing_token(1))).unwrap_err();
@@ -32,7 +32,7 @@ fn without_the_table_the_error_names_the_migration() {
 
 #[test]
 fn another_failure_is_not_reported_as_a_missing_table() {
-    let (database, name) = (database_with_fences(), fresh("read_only"));
+    let (database, name) = (database_with_fences(), unique_name("read_only"));
     let mut conn = database.connect();
     conn.batch_execute("SET SESSION TRANSACTION READ ONLY").unwrap();
     let error = section_error(&mut conn, &name);
@@ -44,8 +44,8 @@ fn another_failure_is_not_reported_as_a_missing_table() {
 
 #[test]
 fn a_lock_that_is_lost_after_the_token_was_issued_is_reported() {
-    let (database, name) = (database_with_fences(), fresh("lost"));
-    let outcome = database.connect().with_fenced_lock(&name, SOON, |conn, _| {
+    let (database, name) = (database_with_fences(), unique_name("lost"));
+    let outcome = database.connect().with_fenced_lock(&name, AMPLE_TIME, |conn, _| {
         release_lock(conn, &name);
         Ok::<_, FenceError>(())
     });
@@ -67,7 +67,7 @@ fn a_bad_name_is_refused_before_any_io() {
 
 #[test]
 fn a_fence_error_survives_conversion_to_a_diesel_error_and_back() {
-    let (database, name) = (database_with_fences(), fresh("travels"));
+    let (database, name) = (database_with_fences(), unique_name("travels"));
     let (mut holder, mut writer) = (database.connect(), database.connect());
     tokens(&mut holder, &[&name, &name]);
     let stale: QueryResult<()> = writer.transaction(|writer| Ok(fence::check(writer, &name, fencing_token(1))?));

@@ -11,7 +11,7 @@ use diesel_named_lock::{
 pub use testkit::database::{Database, database};
 use testkit::{
     backend::{Db, DbConnection},
-    world::SOON,
+    common::AMPLE_TIME,
 };
 
 pub const UP: &str = include_str!("../../migrations/00000000000001-namedlock_create_named_lock_fences/up.sql");
@@ -41,7 +41,7 @@ impl<C: NamedLockConnection<Db>> FenceExt for C {}
 
 /// Acquires the lock `name`, issues a token, releases the lock, and returns the token.
 pub fn token(conn: &mut DbConnection, name: &str) -> u64 {
-    let token: Result<_, FenceError> = conn.with_fenced_lock(name, SOON, |_, token| Ok(token.get()));
+    let token: Result<_, FenceError> = conn.with_fenced_lock(name, AMPLE_TIME, |_, token| Ok(token.get()));
     token.expect("a token")
 }
 

@@ -8,7 +8,7 @@ use std::{
 
 use diesel::{connection::SimpleConnection, prelude::*};
 use diesel_named_lock::fence::{self, FenceError};
-use testkit::{backend::DbConnection, hooks::Interruptions, interrupting::InterruptingProxy, world::*};
+use testkit::{backend::DbConnection, common::*, hooks::Interruptions, interrupting::InterruptingProxy};
 
 use crate::fixture::*;
 
@@ -17,13 +17,13 @@ const STATEMENTS: [&str; 3] = ["COMMIT", "INSERT INTO named_lock_fences", "LAST_
 /// A retry may skip a token, so the test only requires that tokens increase.
 #[test]
 fn a_token_is_issued_although_its_statements_are_interrupted_repeatedly() {
-    let (database, name) = (database_with_fences(), fresh("interrupted"));
+    let (database, name) = (database_with_fences(), unique_name("interrupted"));
     let proxy = InterruptingProxy::to(&database.tcp_url());
     let mut conn = DbConnection::establish(proxy.url()).unwrap();
     let mut last = 0;
     for (statement, times) in STATEMENTS.iter().flat_map(|statement| [1, 2, 9].map(|times| (statement, times))) {
         proxy.interrupt(times, statement);
-        let outcome: Result<_, FenceError> = conn.with_fenced_lock(&name, SOON, |_, token| {
+        let outcome: Result<_, FenceError> = conn.with_fenced_lock(&name, AMPLE_TIME, |_, token| {
             let seen = "SELECT CAST(token AS SIGNED) AS number FROM named_lock_fences";
             assert_eq!(number(&mut database.connect(), seen), Some(token.get() as i64), "{statement}");
             Ok(token.get())
@@ -37,11 +37,11 @@ fn a_token_is_issued_although_its_statements_are_interrupted_repeatedly() {
 
 #[test]
 fn the_table_is_not_reported_as_missing_if_every_attempt_is_interrupted() {
-    let (database, name) = (database_with_fences(), fresh("interrupted_on"));
+    let (database, name) = (database_with_fences(), unique_name("interrupted_on"));
     let proxy = InterruptingProxy::to(&database.tcp_url());
     let mut conn = DbConnection::establish(proxy.url()).unwrap();
     proxy.interrupt(u32::MAX, "named_lock_fences");
-    let outcome: Result<(), FenceError> = conn.with_fenced_lock(&name, SOON, |_, _| unreachable!("no token"));
+    let outcome: Result<(), FenceError> = conn.with_fenced_lock(&name, AMPLE_TIME, |_, _| unreachable!("no token"));
     assert!(matches!(outcome, Err(FenceError::NoToken { .. })), "{outcome:?}");
     proxy.interrupt(0, "");
     assert_eq!(token(&mut conn, &name), 1, "on the same connection");
@@ -50,7 +50,7 @@ fn the_table_is_not_reported_as_missing_if_every_attempt_is_interrupted() {
 /// Another session locks the token's row, so that the check's `UPDATE` blocks until the test kills it.
 #[test]
 fn a_check_whose_statement_is_killed_is_repeated() {
-    let (database, name) = (database_with_fences(), fresh("killed_check"));
+    let (database, name) = (database_with_fences(), unique_name("killed_check"));
     let (mut writer, mut other) = (database.connect(), database.connect());
     let token = token(&mut writer, &name);
     let own = id(&mut writer);
@@ -70,7 +70,7 @@ fn a_check_whose_statement_is_killed_is_repeated() {
 /// the write, the check would not conflict with another node that issues the next token.
 #[test]
 fn a_check_that_is_interrupted_without_an_error_still_changes_the_row() {
-    let (database, name) = (database_with_fences(), fresh("silent_check"));
+    let (database, name) = (database_with_fences(), unique_name("silent_check"));
     let proxy = InterruptingProxy::to(&database.tcp_url());
     let mut conn = DbConnection::establish(proxy.url()).unwrap();
     let token = fencing_token(token(&mut conn, &name));
@@ -89,7 +89,7 @@ fn repeat_under_kill_query(database: &Database, mut attempt: impl FnMut(&mut DbC
         let (start, mut done) = (Instant::now(), 0);
         while start.elapsed() < Duration::from_secs(2)
             || (done == 0 && start.elapsed() < PATIENCE)
-            || interruptions.are_awaited()
+            || interruptions.should_keep_trying()
         {
             if attempt(&mut conn) {
                 done += 1;
@@ -110,7 +110,7 @@ fn repeat_under_kill_query(database: &Database, mut attempt: impl FnMut(&mut DbC
 /// the write, the check would not conflict with another node that issues the next token.
 #[test]
 fn under_repeated_kill_query_every_check_that_passed_has_changed_the_row() {
-    let (database, name) = (database_with_fences(), fresh("rain"));
+    let (database, name) = (database_with_fences(), unique_name("rain"));
     let mut observer = database.connect();
     let token = fencing_token(token(&mut observer, &name));
     let mut checks = || number(&mut observer, "SELECT CAST(checks AS SIGNED) AS number FROM named_lock_fences");
@@ -131,10 +131,10 @@ fn under_repeated_kill_query_every_check_that_passed_has_changed_the_row() {
 
 #[test]
 fn under_repeated_kill_query_each_token_is_newer_than_the_last() {
-    let (database, name) = (database_with_fences(), fresh("tokens_in_the_rain"));
+    let (database, name) = (database_with_fences(), unique_name("tokens_in_the_rain"));
     let mut last = 0;
     let issued = repeat_under_kill_query(&database, |conn| {
-        let token: Result<u64, FenceError> = conn.with_fenced_lock(&name, SOON, |_, token| Ok(token.get()));
+        let token: Result<u64, FenceError> = conn.with_fenced_lock(&name, AMPLE_TIME, |_, token| Ok(token.get()));
         token.is_ok_and(|token| {
             assert!(token > last, "{token} after {last}");
             last = token;

@@ -11,13 +11,13 @@ use diesel_named_lock::{
 };
 use testkit::{
     backend::{AsyncDbConnection, Db},
+    common::{AMPLE_TIME, assert_free_soon, unique_name},
     database::{Database, database},
     interrupting::InterruptingProxy,
     nonblocking::{
         begin, number,
-        polling::{connect_slowly_to, connect_to, is_marked, polled},
+        polling::{connect_for_polling, connect_to, is_marked_broken, poll_at_most},
     },
-    world::{SOON, assert_free_soon, fresh},
 };
 
 const UP: &str = include_str!("../../migrations/00000000000001-namedlock_create_named_lock_fences/up.sql");
@@ -30,26 +30,26 @@ fn database_with_fences() -> Database {
 
 /// Acquires the lock `name`, issues a token, releases the lock, and returns the token.
 async fn token<C: NamedLockConnection<Db>>(conn: &mut C, name: &str) -> Result<FencingToken, FenceError> {
-    conn.with_named_lock(name, SOON, async |conn| fence::next_token(conn, name).await).await
+    conn.with_named_lock(name, AMPLE_TIME, async |conn| fence::next_token(conn, name).await).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn async_and_blocking_sections_share_one_sequence_of_tokens() {
     use diesel_named_lock::{NamedLockExt, fence};
 
-    let (database, name) = (database_with_fences(), fresh("alike"));
+    let (database, name) = (database_with_fences(), unique_name("alike"));
     for expected in [1, 3] {
         let (url, spawned) = (database.tcp_url(), name.clone());
         let spawned = tokio::spawn(async move { token(&mut connect_to(&url).await, &spawned).await });
         assert_eq!(spawned.await.unwrap().unwrap(), FencingToken::from(expected));
-        let blocking = database.connect().with_named_lock(&*name, SOON, |conn| fence::next_token(conn, &*name));
+        let blocking = database.connect().with_named_lock(&*name, AMPLE_TIME, |conn| fence::next_token(conn, &*name));
         assert_eq!(blocking.unwrap(), FencingToken::from(expected + 1));
     }
 }
 
 #[tokio::test]
 async fn next_token_requires_the_lock_the_table_a_valid_name_and_no_open_transaction() {
-    let (database, name) = (database_with_fences(), fresh("refused"));
+    let (database, name) = (database_with_fences(), unique_name("refused"));
     let mut conn = connect_to(&database.tcp_url()).await;
     let not_held = fence::next_token(&mut conn, &*name).await;
     assert!(matches!(not_held, Err(FenceError::NotHeld { .. })), "{not_held:?}");
@@ -64,7 +64,7 @@ async fn next_token_requires_the_lock_the_table_a_valid_name_and_no_open_transac
 
 #[tokio::test]
 async fn tokens_go_up_in_sessions_without_autocommit() {
-    let (database, name) = (database_with_fences(), fresh("uncommitted"));
+    let (database, name) = (database_with_fences(), unique_name("uncommitted"));
     for expected in [1, 2, 3] {
         let mut conn = connect_to(&database.tcp_url()).await;
         conn.batch_execute("SET autocommit = 0").await.unwrap();
@@ -74,7 +74,7 @@ async fn tokens_go_up_in_sessions_without_autocommit() {
 
 #[tokio::test]
 async fn a_check_accepts_the_newest_token_only() {
-    let (database, name) = (database_with_fences(), fresh("checked"));
+    let (database, name) = (database_with_fences(), unique_name("checked"));
     let mut conn = connect_to(&database.tcp_url()).await;
     let check = async |conn: &mut AsyncDbConnection, token| {
         conn.transaction(async |conn| fence::check(conn, &*name, token).await).await
@@ -91,7 +91,7 @@ async fn a_check_accepts_the_newest_token_only() {
 
 #[tokio::test]
 async fn a_token_is_issued_although_its_statements_are_interrupted_repeatedly() {
-    let (database, name) = (database_with_fences(), fresh("interrupted"));
+    let (database, name) = (database_with_fences(), unique_name("interrupted"));
     let proxy = InterruptingProxy::to(&database.tcp_url());
     let mut conn = connect_to(proxy.url()).await;
     let mut last = token(&mut conn, &name).await.unwrap();
@@ -108,12 +108,12 @@ async fn a_token_is_issued_although_its_statements_are_interrupted_repeatedly() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dropping_next_token_at_any_await_never_issues_a_token_twice() {
-    let (database, name) = (database_with_fences(), fresh("dropped"));
+    let (database, name) = (database_with_fences(), unique_name("dropped"));
     let (mut last, mut dropped) = (FencingToken::from(0), 0);
     for polls in 1.. {
-        let mut conn = connect_slowly_to(&database.tcp_url()).await;
-        let section = conn.with_named_lock(&*name, SOON, async |conn| {
-            Ok::<_, FenceError>(polled(polls, fence::next_token(conn, &*name)).await)
+        let mut conn = connect_for_polling(&database.tcp_url()).await;
+        let section = conn.with_named_lock(&*name, AMPLE_TIME, async |conn| {
+            Ok::<_, FenceError>(poll_at_most(polls, fence::next_token(conn, &*name)).await)
         });
         match section.await {
             Ok(token) => {
@@ -138,13 +138,13 @@ async fn dropping_next_token_at_any_await_never_issues_a_token_twice() {
 // end, and `DROP DATABASE` would wait for their transactions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dropping_next_token_or_check_marks_the_connection_as_broken() {
-    let (database, name) = (database_with_fences(), fresh("marked"));
-    let mut conns = [connect_slowly_to(&database.tcp_url()).await, connect_slowly_to(&database.tcp_url()).await];
-    assert!(polled(1, fence::next_token(&mut conns[0], &*name)).await.is_none());
+    let (database, name) = (database_with_fences(), unique_name("marked"));
+    let mut conns = [connect_for_polling(&database.tcp_url()).await, connect_for_polling(&database.tcp_url()).await];
+    assert!(poll_at_most(1, fence::next_token(&mut conns[0], &*name)).await.is_none());
     begin(&mut conns[1]).await.unwrap();
-    assert!(polled(1, fence::check(&mut conns[1], &*name, 1.into())).await.is_none());
+    assert!(poll_at_most(1, fence::check(&mut conns[1], &*name, 1.into())).await.is_none());
     for conn in &mut conns {
-        assert!(is_marked(conn));
+        assert!(is_marked_broken(conn));
         let refused = token(conn, &name).await;
         assert!(matches!(refused, Err(FenceError::Lock(NamedLockError::Broken { .. }))), "{refused:?}");
     }
@@ -154,11 +154,11 @@ async fn dropping_next_token_or_check_marks_the_connection_as_broken() {
 /// responses.
 #[tokio::test]
 async fn next_token_fails_after_the_application_has_cancelled_a_query() {
-    let (database, name) = (database_with_fences(), fresh("out_of_step"));
-    let mut conn = connect_slowly_to(&database.tcp_url()).await;
+    let (database, name) = (database_with_fences(), unique_name("out_of_step"));
+    let mut conn = connect_for_polling(&database.tcp_url()).await;
     token(&mut conn, &name).await.unwrap();
-    let section = conn.with_named_lock(&*name, SOON, async |conn| {
-        assert_eq!(polled(1, number(conn, "SELECT 7 AS number")).await, None);
+    let section = conn.with_named_lock(&*name, AMPLE_TIME, async |conn| {
+        assert_eq!(poll_at_most(1, number(conn, "SELECT 7 AS number")).await, None);
         let none = fence::next_token(conn, &*name).await;
         assert!(none.is_err(), "{none:?}");
         Ok::<_, FenceError>(())
@@ -174,15 +174,15 @@ async fn next_token_fails_after_the_application_has_cancelled_a_query() {
 // end, and `DROP DATABASE` would wait for their transactions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_check_does_not_accept_the_response_to_a_cancelled_query() {
-    let (database, name) = (database_with_fences(), fresh("earlier"));
-    let mut conn = connect_slowly_to(&database.tcp_url()).await;
+    let (database, name) = (database_with_fences(), unique_name("earlier"));
+    let mut conn = connect_for_polling(&database.tcp_url()).await;
     let (old, new) = (token(&mut conn, &name).await.unwrap(), token(&mut conn, &name).await.unwrap());
     for polls in 1.. {
-        let mut conn = connect_slowly_to(&database.tcp_url()).await;
+        let mut conn = connect_for_polling(&database.tcp_url()).await;
         begin(&mut conn).await.unwrap();
         fence::check(&mut conn, &*name, new).await.unwrap();
         let query = sql_query(format!("SELECT CAST({old} AS UNSIGNED) AS token"));
-        let was_dropped = polled(polls, query.execute(&mut conn)).await.is_none();
+        let was_dropped = poll_at_most(polls, query.execute(&mut conn)).await.is_none();
         let checked = fence::check(&mut conn, &*name, old).await;
         if !was_dropped {
             assert!(matches!(checked, Err(FenceError::Stale { .. })), "{checked:?}");
@@ -196,14 +196,14 @@ async fn a_check_does_not_accept_the_response_to_a_cancelled_query() {
 /// instead of the `UPDATE`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_check_never_executes_a_statement_that_was_dropped_while_it_was_prepared() {
-    let (database, name) = (database_with_fences(), fresh("in_its_place"));
-    let mut conn = connect_slowly_to(&database.tcp_url()).await;
+    let (database, name) = (database_with_fences(), unique_name("in_its_place"));
+    let mut conn = connect_for_polling(&database.tcp_url()).await;
     let (old, _new) = (token(&mut conn, &name).await.unwrap(), token(&mut conn, &name).await.unwrap());
     conn.batch_execute("CREATE TABLE written (a TEXT, b TEXT) ENGINE = MyISAM").await.unwrap();
     begin(&mut conn).await.unwrap();
     let insert = sql_query("INSERT INTO written VALUES (?, ?)").bind::<Integer, _>(1).bind::<Integer, _>(2);
-    assert!(polled(1, insert.execute(&mut conn)).await.is_none());
+    assert!(poll_at_most(1, insert.execute(&mut conn)).await.is_none());
     let checked = fence::check(&mut conn, &*name, old).await;
     assert!(matches!(checked, Err(FenceError::Database(_))), "{checked:?}");
-    assert_eq!(testkit::world::number(&mut database.connect(), "SELECT COUNT(*) AS number FROM written"), Some(0));
+    assert_eq!(testkit::common::number(&mut database.connect(), "SELECT COUNT(*) AS number FROM written"), Some(0));
 }

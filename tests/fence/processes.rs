@@ -5,7 +5,7 @@ use diesel_named_lock::fence::FenceError;
 use testkit::{
     backend::DbConnection,
     child::{self, Child},
-    world::*,
+    common::*,
 };
 
 use crate::fixture::*;
@@ -19,12 +19,12 @@ const CHILD_TEST: [&str; 3] =
 fn child_main(arguments: &[String]) {
     let mut conn = DbConnection::establish(&arguments[0]).expect("a connection");
     for _ in 0..SECTIONS_EACH {
-        let section: Result<_, FenceError> = conn.with_fenced_lock(&arguments[1], SOON, |conn, token| {
+        let section: Result<_, FenceError> = conn.with_fenced_lock(&arguments[1], AMPLE_TIME, |conn, token| {
             let insert = sql_query("INSERT INTO sections (token) VALUES (?)");
             Ok(insert.bind::<BigInt, _>(token.get() as i64).execute(conn)?)
         });
         section.expect("a section");
-        child::say("one more");
+        child::send_to_parent("one more");
     }
 }
 
@@ -39,13 +39,13 @@ fn tokens_of_several_processes_go_up_in_the_order_of_their_sections() {
     if let Some(arguments) = child::arguments() {
         return child_main(&arguments);
     }
-    let (database, name) = (database_with_fences(), fresh("processes"));
+    let (database, name) = (database_with_fences(), unique_name("processes"));
     let mut conn = database.connect();
     conn.batch_execute("CREATE TABLE sections (id BIGINT AUTO_INCREMENT PRIMARY KEY, token BIGINT NOT NULL)").unwrap();
     let mut processes: Vec<Child> = (0..6).map(|_| Child::start(&[&database.url, &name], &CHILD_TEST)).collect();
 
     let mut killed = processes.pop().expect("a process");
-    (0..5).for_each(|_| assert_eq!(killed.hear(), "one more"));
+    (0..5).for_each(|_| assert_eq!(killed.receive(), "one more"));
     killed.kill();
     for mut process in processes {
         // The child's output fits in the pipe's buffer, so we can wait without reading it.

@@ -8,13 +8,13 @@ use std::{
 use diesel::{prelude::*, sql_query, sql_types::Text};
 use diesel_named_lock::{NamedLockError, fence::FenceError};
 
-use testkit::{backend::DbConnection, world::*};
+use testkit::{backend::DbConnection, common::*};
 
 use crate::fixture::*;
 
 #[test]
 fn tokens_start_at_one_and_increase_by_one_with_each_section() {
-    let (database, name) = (database_with_fences(), fresh("stock"));
+    let (database, name) = (database_with_fences(), unique_name("stock"));
     let pool = database.pool_of_one();
     assert_eq!(tokens(&mut pool.get().unwrap(), &[&name, &name, &name]), [1, 2, 3]);
     assert_eq!(token(&mut database.connect(), &name), 4, "on another connection");
@@ -23,7 +23,7 @@ fn tokens_start_at_one_and_increase_by_one_with_each_section() {
 
 #[test]
 fn each_lock_has_its_own_tokens() {
-    let (database, plain) = (database_with_fences(), fresh("e"));
+    let (database, plain) = (database_with_fences(), unique_name("e"));
     // Both MySQL and MariaDB treat these names as different locks. The last name has the maximum length, both in
     // characters and in bytes.
     let names = [plain.clone(), format!("{plain} "), plain.replace('e', "é"), format!("{plain}\\"), "€".repeat(64)];
@@ -38,7 +38,7 @@ fn each_lock_has_its_own_tokens() {
 /// MySQL treats names that differ only in letter case as the same lock.
 #[test]
 fn names_that_differ_in_letter_case_share_their_tokens() {
-    let (database, lower) = (database_with_fences(), fresh("straße"));
+    let (database, lower) = (database_with_fences(), unique_name("straße"));
     let mut conn = database.connect();
     let mixed = lower.replace("straß", "sTrAß");
     assert_eq!(tokens(&mut conn, &[&lower, &mixed, &lower]), [1, 2, 3]);
@@ -46,8 +46,8 @@ fn names_that_differ_in_letter_case_share_their_tokens() {
 
 #[test]
 fn the_token_is_committed_before_the_work_begins() {
-    let (database, name) = (database_with_fences(), fresh("committed"));
-    let outcome: Result<_, FenceError> = database.connect().with_fenced_lock(&name, SOON, |_, token| {
+    let (database, name) = (database_with_fences(), unique_name("committed"));
+    let outcome: Result<_, FenceError> = database.connect().with_fenced_lock(&name, AMPLE_TIME, |_, token| {
         let seen = number(&mut database.connect(), "SELECT CAST(token AS SIGNED) AS number FROM named_lock_fences");
         assert_eq!(seen, Some(token.get() as i64));
         Ok(())
@@ -57,18 +57,19 @@ fn the_token_is_committed_before_the_work_begins() {
 
 #[test]
 fn a_token_is_not_reused_after_an_error_a_rollback_or_a_panic() {
-    let (database, name) = (database_with_fences(), fresh("spent"));
+    let (database, name) = (database_with_fences(), unique_name("spent"));
     let mut conn = database.connect();
     let failed: Result<(), FenceError> =
-        conn.with_fenced_lock(&name, SOON, |_, _| Err(diesel::result::Error::NotFound.into()));
+        conn.with_fenced_lock(&name, AMPLE_TIME, |_, _| Err(diesel::result::Error::NotFound.into()));
     assert!(matches!(failed, Err(FenceError::Database(_))), "{failed:?}");
-    let rolled_back: Result<(), diesel::result::Error> = conn
-        .with_fenced_lock(&name, SOON, |conn, _| conn.transaction(|_| Err(diesel::result::Error::RollbackTransaction)));
+    let rolled_back: Result<(), diesel::result::Error> = conn.with_fenced_lock(&name, AMPLE_TIME, |conn, _| {
+        conn.transaction(|_| Err(diesel::result::Error::RollbackTransaction))
+    });
     assert_eq!(rolled_back, Err(diesel::result::Error::RollbackTransaction));
-    let left_open: Result<(), FenceError> = conn.with_fenced_lock(&name, SOON, |conn, _| Ok(begin(conn)?));
+    let left_open: Result<(), FenceError> = conn.with_fenced_lock(&name, AMPLE_TIME, |conn, _| Ok(begin(conn)?));
     assert!(matches!(left_open, Err(FenceError::Lock(NamedLockError::TransactionLeftOpen { .. }))), "{left_open:?}");
     let panicked = catch_unwind(AssertUnwindSafe(|| {
-        conn.with_fenced_lock(&name, SOON, |_, _| -> Result<(), FenceError> { panic_on_purpose() })
+        conn.with_fenced_lock(&name, AMPLE_TIME, |_, _| -> Result<(), FenceError> { panic_on_purpose() })
     }));
     assert!(panicked.is_err());
     assert_eq!(token(&mut conn, &name), 5);
@@ -77,11 +78,11 @@ fn a_token_is_not_reused_after_an_error_a_rollback_or_a_panic() {
 
 #[test]
 fn a_section_whose_session_was_killed_is_lost_and_its_token_is_not_reused() {
-    let (database, name) = (database_with_fences(), fresh("killed"));
+    let (database, name) = (database_with_fences(), unique_name("killed"));
     let pool = database.pool_of_one();
     let mut conn = pool.get().unwrap();
     let own = id(&mut conn);
-    let late: Result<(), FenceError> = conn.with_fenced_lock(&name, SOON, |_, token| {
+    let late: Result<(), FenceError> = conn.with_fenced_lock(&name, AMPLE_TIME, |_, token| {
         kill(own);
         wait_until("the session to end", || holder(&name).is_none());
         assert_eq!((token.get(), self::token(&mut database.connect(), &name)), (1, 2), "somebody else was in between");
@@ -94,7 +95,7 @@ fn a_section_whose_session_was_killed_is_lost_and_its_token_is_not_reused() {
 
 #[test]
 fn a_section_that_does_not_get_the_lock_uses_no_token() {
-    let (database, name) = (database_with_fences(), fresh("busy"));
+    let (database, name) = (database_with_fences(), unique_name("busy"));
     let elsewhere = hold_elsewhere(&name);
     let mut conn = database.connect();
     let busy: Result<(), FenceError> = conn.with_fenced_lock(&name, Duration::ZERO, |_, _| unreachable!("it is held"));
@@ -119,7 +120,7 @@ fn round_trips_so_far(conn: &mut DbConnection) -> i64 {
 
 #[test]
 fn a_section_with_a_token_takes_seven_round_trips() {
-    let (database, name) = (database_with_fences(), fresh("cost"));
+    let (database, name) = (database_with_fences(), unique_name("cost"));
     let mut conn = database.connect();
     token(&mut conn, &name);
     let first = round_trips_so_far(&mut conn);

@@ -5,7 +5,7 @@ use diesel::{connection::SimpleConnection, prelude::*};
 use diesel_named_lock::fence::{self, FenceError};
 use test_server::Server;
 
-use testkit::{backend::DbConnection, world::*};
+use testkit::{backend::DbConnection, common::*};
 
 use crate::fixture::*;
 
@@ -13,7 +13,7 @@ const TRANSACTION_STARTS: [&str; 3] = ["SET autocommit = 0", "BEGIN", "SET compl
 
 #[test]
 fn tokens_go_up_in_sessions_without_autocommit() {
-    let (database, name) = (database_with_fences(), fresh("off"));
+    let (database, name) = (database_with_fences(), unique_name("off"));
     let tokens = [(); 3].map(|()| {
         let mut conn = database.connect();
         conn.batch_execute("SET autocommit = 0").unwrap();
@@ -34,9 +34,9 @@ fn tokens_go_up_on_a_server_without_autocommit() {
 fn a_token_is_committed_before_the_work_even_if_raw_sql_has_begun_a_transaction() {
     let database = database_with_fences();
     for begun in TRANSACTION_STARTS {
-        let (mut conn, name) = (database.connect(), fresh("begun"));
+        let (mut conn, name) = (database.connect(), unique_name("begun"));
         conn.batch_execute(begun).unwrap();
-        let outcome: Result<_, FenceError> = conn.with_fenced_lock(&name, SOON, |_, token| {
+        let outcome: Result<_, FenceError> = conn.with_fenced_lock(&name, AMPLE_TIME, |_, token| {
             let check = |conn: &mut DbConnection| fence::check(conn, &name, token);
             database.connect().transaction(check)
         });
@@ -48,10 +48,10 @@ fn a_token_is_committed_before_the_work_even_if_raw_sql_has_begun_a_transaction(
 fn a_token_is_not_reused_after_a_raw_rollback_in_the_section() {
     let database = database_with_fences();
     for begun in TRANSACTION_STARTS {
-        let (mut conn, name) = (database.connect(), fresh("rolled_back"));
+        let (mut conn, name) = (database.connect(), unique_name("rolled_back"));
         conn.batch_execute(begun).unwrap();
         let outcome: Result<(), FenceError> =
-            conn.with_fenced_lock(&name, SOON, |conn, _| Ok(conn.batch_execute("ROLLBACK")?));
+            conn.with_fenced_lock(&name, AMPLE_TIME, |conn, _| Ok(conn.batch_execute("ROLLBACK")?));
         outcome.unwrap();
         drop(conn);
         assert_eq!(token(&mut database.connect(), &name), 2, "{begun}");
@@ -73,7 +73,7 @@ fn session_settings_do_not_affect_issuing_or_checking_tokens() {
     let of_mariadb =
         ["SET sql_mode = 'EMPTY_STRING_IS_NULL'", "SET /*M!100618 innodb_snapshot_isolation = 1, */ @unused = 1"];
     for setting in settings.into_iter().chain(of_mariadb.into_iter().filter(|_| !is_mysql())) {
-        let (mut conn, name) = (database.connect(), fresh("é店"));
+        let (mut conn, name) = (database.connect(), unique_name("é店"));
         conn.batch_execute(setting).unwrap();
         for expected in 1..=3 {
             assert_eq!(token(&mut conn, &name), expected, "{setting}");
@@ -83,7 +83,7 @@ fn session_settings_do_not_affect_issuing_or_checking_tokens() {
         }
     }
     // With `sql_select_limit = 0`, a query returns no rows unless it has its own `LIMIT`.
-    let (mut conn, name) = (database.connect(), fresh("no_rows"));
+    let (mut conn, name) = (database.connect(), unique_name("no_rows"));
     assert_eq!(token(&mut conn, &name), 1);
     conn.batch_execute("SET sql_select_limit = 0").unwrap();
     conn.transaction(|conn| fence::check(conn, &name, fencing_token(1))).unwrap();
@@ -93,6 +93,6 @@ fn session_settings_do_not_affect_issuing_or_checking_tokens() {
 fn without_a_database_the_error_is_no_table() {
     let mut conn = DbConnection::establish(&server().url().replacen("/test", "", 1)).unwrap();
     let outcome: Result<(), FenceError> =
-        conn.with_fenced_lock(fresh("nowhere"), SOON, |_, _| unreachable!("no table"));
+        conn.with_fenced_lock(unique_name("nowhere"), AMPLE_TIME, |_, _| unreachable!("no table"));
     assert!(matches!(outcome, Err(FenceError::NoTable { .. })), "{outcome:?}");
 }

@@ -12,11 +12,11 @@ use diesel_named_lock::{
     migration::{MIGRATIONS, MigrationExt},
 };
 use testkit::{
-    clusters::{connect_to, side_by_side, start},
+    clusters::{connect_to, in_parallel, start},
+    common::*,
     database::database,
     failing::*,
     proxy::Proxy,
-    world::*,
 };
 
 use crate::copied::{
@@ -32,7 +32,7 @@ fn a_daily_job_never_runs_if_it_shares_its_name_with_an_hourly_job() {
         for (daily, expected) in [("backup", [48, 0]), ("backup:full", [48, 2])] {
             let database = database();
             let mut conn = database.connect();
-            conn.run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();
+            conn.run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap();
             let jobs = [("backup", HOUR), (daily, 24 * HOUR)]
                 .map(|(name, time)| schedule(SingletonJob::new(name).unwrap().per_database(), time));
             let mut runs = [0; 2];
@@ -51,7 +51,7 @@ fn a_daily_job_never_runs_if_it_shares_its_name_with_an_hourly_job() {
 fn the_full_backup_waits_for_the_incremental_one_and_then_runs() {
     let database = database();
     let [mut here, mut there] = [(); 2].map(|()| database.pool_of_one().get().unwrap());
-    here.run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();
+    here.run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap();
     let incremental = SingletonJob::new("backup:incremental").unwrap().once_per(HOUR);
     let full = SingletonJob::new("backup:full").unwrap().once_per(24 * HOUR);
     let (waiter, mut second) = (id(&mut there), None);
@@ -86,7 +86,7 @@ mod slow {
 fn a_nightly_timer_misses_no_night_while_a_backfill_is_running() {
     let database = database();
     let (mut conn, mut backfill) = (database.connect(), database.connect());
-    conn.run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();
+    conn.run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap();
     thread::scope(|scope| {
         let (_running, ended) = mpsc::channel::<()>();
         scope.spawn(move || {
@@ -107,7 +107,7 @@ fn a_nightly_timer_misses_no_night_while_a_backfill_is_running() {
 fn work_that_hangs_is_recorded_as_failed_and_another_host_retries_it() {
     let database = database();
     let [mut here, mut there] = [(); 2].map(|()| database.pool_of_one().get().unwrap());
-    here.run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();
+    here.run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap();
     let job = SingletonJob::new("shop:report").unwrap().per_database().once_for("today");
     let (_hanging, never) = mpsc::channel::<()>();
     let hung = run_for_at_most(Duration::from_millis(100), &job, &mut here, move |_| Ok(never.recv()?));
@@ -121,7 +121,7 @@ fn work_that_hangs_is_recorded_as_failed_and_another_host_retries_it() {
 fn max_attempts_limits_how_often_hanging_work_is_started() {
     let database = database();
     let mut conn = database.connect();
-    conn.run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();
+    conn.run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap();
     let job = SingletonJob::new("shop:report").unwrap().per_database().once_for("today").max_attempts(3);
     let has_hung = [(); 5].map(|()| {
         let (_hanging, never) = mpsc::channel::<()>();
@@ -134,11 +134,11 @@ fn max_attempts_limits_how_often_hanging_work_is_started() {
 fn the_service_retries_its_job_after_a_failed_query() {
     assert_no_hang(|| {
         let database = database();
-        database.connect().run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();
+        database.connect().run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap();
         let pool = Pool::new(Manager::new(&database.url)).unwrap();
         let failed = service::tick(&pool, &database.url, |conn| failing_query(conn).map(|_| 0));
         assert!(failed.unwrap_err().to_string().contains("out of range"));
-        let retried = service::tick(&pool, &database.url, |conn| same_query(conn).map(|_| 1));
+        let retried = service::tick(&pool, &database.url, |conn| succeeding_query(conn).map(|_| 1));
         assert_eq!(retried.unwrap(), JobOutcome::Ran(1));
     });
 }
@@ -147,7 +147,7 @@ fn the_service_retries_its_job_after_a_failed_query() {
 fn the_service_does_not_copy_rows_twice_if_the_server_finishes_the_statement_of_a_dead_process() {
     let database = database();
     let mut conn = database.connect();
-    conn.run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();
+    conn.run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap();
     conn.batch_execute("CREATE TABLE orders (id INT); CREATE TABLE copies (id INT); INSERT INTO orders VALUES (1)")
         .unwrap();
     // This row lock keeps each `INSERT … SELECT` running until the commit below.
@@ -187,9 +187,9 @@ fn the_service_does_not_copy_rows_twice_if_the_server_finishes_the_statement_of_
 
 #[test]
 fn after_a_failover_a_default_pool_recovers_with_at_most_one_failed_tick_per_connection() {
-    let [old, new] = side_by_side(|_| start(&[]));
+    let [old, new] = in_parallel(|_| start(&[]));
     for mut conn in [&old, &new].map(connect_to) {
-        conn.run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();
+        conn.run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap();
         conn.batch_execute(
             "CREATE TABLE carts (id INT); CREATE USER app@localhost; GRANT ALL ON test.* TO app@localhost",
         )
@@ -197,7 +197,7 @@ fn after_a_failover_a_default_pool_recovers_with_at_most_one_failed_tick_per_con
     }
     let proxy = Proxy::to(&old);
     let pools = [(); 2].map(|()| Pool::new(Manager::new(proxy.url().replace("root", "app"))).unwrap());
-    proxy.lead_to(&new);
+    proxy.redirect_to(&new);
     connect_to(&old).batch_execute("SET GLOBAL read_only = ON").unwrap();
     assert!((0..=pools[0].max_size()).any(|_| nightly::tick(&mut pools[0].get().unwrap()).is_ok()));
     assert!((0..=pools[1].max_size()).any(|_| front_page::tick(&mut pools[1].get().unwrap()).is_ok()));
@@ -209,7 +209,7 @@ fn a_ledger_that_is_converted_for_a_dump_has_a_portable_collation_and_keeps_its_
     assert!(include_str!("../../docs/deployments.md").contains(CONVERT));
     let database = database();
     let mut conn = database.connect();
-    conn.run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();
+    conn.run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap();
     let job = SingletonJob::new("shop:Größe").unwrap().per_database().once_for("März");
     job.run(&mut conn, |_| Err::<(), _>(anyhow::anyhow!("5 € are missing"))).unwrap_err();
     let before = job.status(&mut conn).unwrap().unwrap();

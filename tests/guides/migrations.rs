@@ -5,7 +5,7 @@ use std::{thread, time::Duration};
 use diesel::{connection::SimpleConnection, prelude::*, result::Error};
 use diesel_migrations::{RustMigration, RustMigrationSource};
 use diesel_named_lock::migration::{self, MIGRATIONS, MigrationError, MigrationExt};
-use testkit::{database::database, world::*};
+use testkit::{common::*, database::database};
 
 const REMEDY: &str = "SET SESSION wait_timeout = 600";
 
@@ -18,7 +18,7 @@ fn migrate(statement: &'static str) -> Result<usize, MigrationError> {
     });
     let mut source = RustMigrationSource::new();
     source.add_migration("1", "computes", migration).unwrap();
-    database().connect().run_pending_migrations_locked(source, SOON).map(|ran| ran.len())
+    database().connect().run_pending_migrations_locked(source, AMPLE_TIME).map(|ran| ran.len())
 }
 
 #[test]

@@ -19,10 +19,10 @@ use diesel_named_lock::{
 };
 use testkit::{
     backend::AsyncDbConnection,
+    common::{AMPLE_TIME, hold_elsewhere, holder},
     database::{Database, database},
     logged::logged,
-    nonblocking::{Manager, connect, drop_once, id, polling::connect_to},
-    world::{SOON, hold_elsewhere, holder},
+    nonblocking::{Manager, connect, drop_when, id, polling::connect_to},
 };
 use tokio::{runtime::Runtime, sync::oneshot, time::timeout};
 
@@ -68,7 +68,7 @@ async fn a_client_that_hangs_up_and_repeats_its_request_is_charged_once() {
         })
     };
     let (provider, response) = oneshot::channel();
-    drop_once(request(response), "the charge", || charges.load(Ordering::Relaxed) == 1).await;
+    drop_when(request(response), "the charge", || charges.load(Ordering::Relaxed) == 1).await;
     provider.send(()).expect("the section still waits for the provider");
     request(oneshot::channel().1).await.unwrap();
     assert_eq!(charges.load(Ordering::Relaxed), 1);
@@ -77,7 +77,7 @@ async fn a_client_that_hangs_up_and_repeats_its_request_is_charged_once() {
 #[tokio::test]
 async fn a_timeout_in_the_closure_fails_a_job_that_hangs_and_another_host_retries_it() {
     let database = database();
-    database.connect().run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();
+    database.connect().run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap();
     let (mut here, mut there) = (connect_to(&database.tcp_url()).await, connect_to(&database.tcp_url()).await);
     let job = SingletonJob::new("shop:report").unwrap().per_database().once_for("today");
     let limit = Duration::from_millis(100);

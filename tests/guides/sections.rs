@@ -8,7 +8,7 @@ use std::{
 
 use diesel::{QueryResult, connection::SimpleConnection, r2d2::Pool};
 use diesel_named_lock::{NamedLock, NamedLockError, NamedLockExt, pool::NamedLockPool};
-use testkit::{database::database, failing::*, world::*};
+use testkit::{common::*, database::database, failing::*};
 
 use crate::copied::{
     email::lock_of_email, name_from_read::pay, retry::run_with_retry, statement_cache::clear_statement_cache,
@@ -17,7 +17,7 @@ use crate::copied::{
 
 #[test]
 fn a_failed_wait_is_retried_but_not_a_closure_whose_nested_section_timed_out() {
-    let (outer, inner, runs) = (fresh("outer"), fresh("inner"), AtomicU32::new(0));
+    let (outer, inner, runs) = (unique_name("outer"), unique_name("inner"), AtomicU32::new(0));
     let (outer_holder, _inner_holder) = (hold_elsewhere(&outer), hold_elsewhere(&inner));
     let (locks, lock) = (NamedLockPool::new(pool_of_one()), NamedLock::new(&outer).unwrap().timeout(PATIENCE));
     let waiter = id(&mut locks.pool().get().unwrap());
@@ -38,19 +38,19 @@ fn a_failed_wait_is_retried_but_not_a_closure_whose_nested_section_timed_out() {
 #[test]
 fn the_request_after_a_failed_statement_works_with_the_retry_recipe() {
     assert_no_hang(|| {
-        let (locks, lock) = (NamedLockPool::new(pool_of_one()), NamedLock::new(fresh("retry")).unwrap());
+        let (locks, lock) = (NamedLockPool::new(pool_of_one()), NamedLock::new(unique_name("retry")).unwrap());
         assert!(run_with_retry(&locks, &lock, |conn| Ok(failing_query(conn)?)).is_err());
-        assert_eq!(run_with_retry(&locks, &lock, |conn| Ok(same_query(conn)?)).unwrap(), 1.0);
+        assert_eq!(run_with_retry(&locks, &lock, |conn| Ok(succeeding_query(conn)?)).unwrap(), 1.0);
     });
 }
 
 #[test]
 fn a_closure_that_clears_the_cache_can_retry_a_failed_statement() {
     assert_no_hang(|| {
-        let retried = connect().with_named_lock(fresh("swallowed"), SOON, |conn| {
+        let retried = connect().with_named_lock(unique_name("swallowed"), AMPLE_TIME, |conn| {
             failing_query(conn).or_else(|_| {
                 clear_statement_cache(conn);
-                same_query(conn)
+                succeeding_query(conn)
             })
         });
         assert_eq!(retried, Ok(1.0));
@@ -76,7 +76,7 @@ fn email_addresses_that_a_column_treats_as_equal_share_a_lock_or_are_refused() {
 
 #[test]
 fn tests_that_use_test_transaction_work_in_sequence_but_block_each_other_in_parallel() {
-    let (database, name) = (database(), fresh("stock"));
+    let (database, name) = (database(), unique_name("stock"));
     database.connect().batch_execute("CREATE TABLE stock AS SELECT 5 AS amount").unwrap();
     let sell = |conn: &mut diesel::MysqlConnection, timeout| {
         conn.with_named_lock_transaction(&name, timeout, |conn| {
@@ -85,12 +85,12 @@ fn tests_that_use_test_transaction_work_in_sequence_but_block_each_other_in_para
         })
     };
     for _ in 0..2 {
-        assert_eq!(test_transaction(&database.url, |conn| sell(conn, SOON)), Some(4));
+        assert_eq!(test_transaction(&database.url, |conn| sell(conn, AMPLE_TIME)), Some(4));
     }
     thread::scope(|scope| {
         let second_section = test_transaction(&database.url, |conn| {
-            sell(conn, SOON)?;
-            scope.spawn(|| test_transaction(&database.url, |conn| sell(conn, SOON)));
+            sell(conn, AMPLE_TIME)?;
+            scope.spawn(|| test_transaction(&database.url, |conn| sell(conn, AMPLE_TIME)));
             wait_until("the other test to hold the lock", || holder(&name).is_some());
             QueryResult::Ok(sell(conn, Duration::ZERO))
         });
@@ -124,7 +124,7 @@ fn without_checkout_tests_a_lock_pool_replaces_closed_connections_and_a_plain_se
         kill(session);
         wait_until("the session to end", || !is_alive(session));
     };
-    let lock = NamedLock::new(fresh("untested")).unwrap().timeout(SOON);
+    let lock = NamedLock::new(unique_name("untested")).unwrap().timeout(AMPLE_TIME);
     close_idle_connection();
     assert!(matches!(lock.section(&mut pool.get().unwrap(), |_| ()), Err(NamedLockError::Broken { .. })));
     close_idle_connection();

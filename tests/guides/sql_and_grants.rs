@@ -15,7 +15,7 @@ use diesel_named_lock::{
     nonblocking,
     permits::SharedLock,
 };
-use testkit::{formats::database_of, world::*};
+use testkit::{common::*, formats::database_of};
 
 const PAGE: &str = include_str!("../../docs/sql-and-grants.md");
 
@@ -42,7 +42,7 @@ fn documented() -> Vec<String> {
 fn a_section_sends_the_documented_statements() {
     let (mut conn, (record, sent)) = (connect(), recorder());
     conn.set_instrumentation(record);
-    NamedLock::new(fresh("sql")).unwrap().run(&mut conn, |_| QueryResult::Ok(())).unwrap();
+    NamedLock::new(unique_name("sql")).unwrap().run(&mut conn, |_| QueryResult::Ok(())).unwrap();
     assert_eq!(Vec::from_iter(sent.try_iter()), documented());
 }
 
@@ -50,7 +50,11 @@ fn a_section_sends_the_documented_statements() {
 async fn an_async_section_adds_only_the_nonce() {
     let (mut conn, (record, sent)) = (testkit::nonblocking::connect().await, recorder());
     diesel_async::AsyncConnection::set_instrumentation(&mut conn, record);
-    nonblocking::NamedLock::new(fresh("sql")).unwrap().run(&mut conn, async |_| QueryResult::Ok(())).await.unwrap();
+    nonblocking::NamedLock::new(unique_name("sql"))
+        .unwrap()
+        .run(&mut conn, async |_| QueryResult::Ok(()))
+        .await
+        .unwrap();
     let without_nonce = sent.try_iter().map(|query| format!("SELECT {}", query.split_once(") nonce, ").unwrap().1));
     assert_eq!(Vec::from_iter(without_nonce), documented());
 }
@@ -62,8 +66,8 @@ fn locks_need_no_privilege_and_leave_the_variables_of_the_session_unchanged() {
     let mut conn = database.connect_with_grants(&["CREATE ON unrelated"]);
     let variables = "SHOW SESSION VARIABLES WHERE Variable_name NOT IN ('timestamp', 'statement_id')";
     let variables = |conn: &mut _| sql::<(Text, Nullable<Text>)>(variables).load::<(String, Option<String>)>(conn);
-    let (before, shared) = (variables(&mut conn).unwrap(), SharedLock::new(fresh("shared")).unwrap());
-    for lock in [NamedLock::new(fresh("plain")).unwrap(), shared.shared(), shared.exclusive()] {
+    let (before, shared) = (variables(&mut conn).unwrap(), SharedLock::new(unique_name("shared")).unwrap());
+    for lock in [NamedLock::new(unique_name("plain")).unwrap(), shared.shared(), shared.exclusive()] {
         lock.idle_limit(PATIENCE).run_transaction(&mut conn, |_| QueryResult::Ok(())).unwrap();
     }
     assert_eq!(variables(&mut conn).unwrap(), before);
@@ -79,11 +83,11 @@ fn job() -> SingletonJob {
 fn each_feature_works_with_its_documented_grants_and_needs_all_of_them() {
     let calls: [(&str, Call); 6] = [
         ("`fence::next_token`", |conn| {
-            let name = fresh("token");
+            let name = unique_name("token");
             NamedLock::new(&name)?.run(conn, |conn| Ok(fence::next_token(conn, &name).map(drop)?))
         }),
         ("`fence::check`", |conn| Ok(conn.transaction(|conn| fence::check(conn, "report", 3.into()))?)),
-        ("a job with a ledger", |conn| job().once_for(fresh("key")).run(conn, |_| Ok(())).map(drop)),
+        ("a job with a ledger", |conn| job().once_for(unique_name("key")).run(conn, |_| Ok(())).map(drop)),
         ("`status`", |conn| Ok(job().status(conn).map(|_| read_ledger(conn))?.map(drop)?)),
         ("`make_due`", |conn| Ok(job().once_for("monday").make_due(conn)?)),
         ("`remove_keys_older_than`", |conn| Ok(job().remove_keys_older_than(conn, Duration::ZERO).map(drop)?)),

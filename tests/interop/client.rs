@@ -5,7 +5,7 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use testkit::{database::Database, world::wait_for_some};
+use testkit::{common::wait_for_some, database::Database};
 
 /// A running script, which is killed when this value is dropped.
 pub struct Client(Child);

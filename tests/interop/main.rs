@@ -10,9 +10,11 @@ use std::{path::Path, thread};
 
 use diesel_named_lock::{NamedLockError, NamedLockExt, pool::NamedLockPool};
 use testkit::{
+    common::{
+        PATIENCE, assert_free, connect, hold_elsewhere, number, process_list, skip_without, unique_name, wait_until,
+    },
     database::{Database, database},
     interpreters::{php, python, ruby},
-    world::{PATIENCE, assert_free, connect, fresh, hold_elsewhere, number, process_list, skip_without, wait_until},
 };
 
 use crate::{client::Client, counter::Counter};
@@ -63,7 +65,7 @@ fn without_a_lock_increments_are_lost() {
 }
 
 fn contend(interpreter: &Path, script: &str) {
-    let (database, name, counter) = (database(), fresh("interop"), Counter::new());
+    let (database, name, counter) = (database(), unique_name("interop"), Counter::new());
     let locks = NamedLockPool::new(database.pool_of_one());
     // Hold the lock until all contenders are waiting, so that they really compete. On a busy machine, the first
     // contender may therefore wait for a long time.

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use diesel::connection::SimpleConnection;
 use diesel_named_lock::job::JobError;
 
-use testkit::world::*;
+use testkit::common::*;
 
 use crate::database::*;
 

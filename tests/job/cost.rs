@@ -5,7 +5,7 @@ use std::time::Duration;
 use diesel::{prelude::*, sql_query};
 use diesel_named_lock::job::{JobError, JobOutcome, JobState, SingletonJob};
 
-use testkit::{backend::DbConnection, world::*};
+use testkit::{backend::DbConnection, common::*};
 
 use crate::database::*;
 

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use diesel::connection::SimpleConnection;
 use diesel_named_lock::job::{JobError, JobOutcome, JobRun, JobState, JobStatus, SingletonJob};
 pub use testkit::database::{Database, database};
-use testkit::{backend::DbConnection, world::*};
+use testkit::{backend::DbConnection, common::*};
 
 pub const UP: &str = include_str!("../../migrations/00000000000002-namedlock_create_named_lock_ledger/up.sql");
 pub const UPGRADE: &str = include_str!("../../migrations/00000000000004-namedlock_upgrade_named_lock_ledger/up.sql");
@@ -48,7 +48,7 @@ impl Ledger for Database {
 
 /// Returns a job with a unique name.
 pub fn job(what: &str) -> SingletonJob {
-    SingletonJob::new(fresh(what)).expect("a valid name")
+    SingletonJob::new(unique_name(what)).expect("a valid name")
 }
 
 pub fn run(job: &SingletonJob, conn: &mut DbConnection) -> Result<JobOutcome<()>, JobError> {
@@ -106,7 +106,7 @@ pub const SHORT_WAIT_TIMEOUT: &str = "SET wait_timeout = 10";
 
 /// Returns once the server has ended an idle session with a longer timeout than [`SHORT_WAIT_TIMEOUT`].
 pub fn outlast_wait_timeout() {
-    let name = fresh("idle");
+    let name = unique_name("idle");
     let mut idle = hold_elsewhere(&name);
     idle.conn.batch_execute("SET wait_timeout = 11").unwrap();
     assert_eq!(get_lock(&mut connect(), &name, PATIENCE.as_secs() as u32), Some(1));

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use diesel_named_lock::job::{JobError, JobOutcome};
 
-use testkit::world::*;
+use testkit::common::*;
 
 use crate::database::*;
 

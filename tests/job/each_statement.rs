@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use diesel::{connection::SimpleConnection, result::Error};
 use diesel_named_lock::job::{JobError, JobState};
-use testkit::{refusals::refusals, world::*};
+use testkit::{common::*, statement_failures::statement_failures};
 
 use crate::database::*;
 
@@ -14,8 +14,8 @@ fn a_run_is_recorded_before_its_closure_and_a_success_together_with_its_writes()
     let mut observer = database.connect();
     observer.batch_execute("CREATE TABLE written (job VARCHAR(64)) ENGINE = InnoDB").unwrap();
     for succeeds in [false, true] {
-        for refusal in refusals(&database.tcp_url()) {
-            let (job, mut conn) = (job("each").once_for("key"), refusal.connect());
+        for failure in statement_failures(&database.tcp_url()) {
+            let (job, mut conn) = (job("each").once_for("key"), failure.connect());
             let mut state = || job.status(&mut observer).unwrap().map(|status| status.state);
             let result = job.run(&mut conn, |conn| {
                 assert_eq!(state(), Some(JobState::Running));
@@ -23,7 +23,7 @@ fn a_run_is_recorded_before_its_closure_and_a_success_together_with_its_writes()
                 conn.batch_execute(&format!("INSERT INTO written VALUES ('{}')", job.name()))?;
                 if succeeds { Ok(()) } else { Err(JobError::from(Error::NotFound)) }
             });
-            refusal.finish(&mut conn);
+            failure.finish(&mut conn);
             assert_free_soon(job.name().as_str());
             // Commit, as the connection's next user would, to reveal any writes that the job left uncommitted.
             let _ = conn.batch_execute("COMMIT");
@@ -40,8 +40,8 @@ fn maintenance_that_returns_ok_is_committed() {
     let database = database_with_ledger();
     let mut observer = database.connect();
     for removes in [false, true] {
-        for refusal in refusals(&database.tcp_url()) {
-            let (job, mut conn) = (job("each").once_for("key"), refusal.connect());
+        for failure in statement_failures(&database.tcp_url()) {
+            let (job, mut conn) = (job("each").once_for("key"), failure.connect());
             assert_runs(&job, &mut observer);
             let result = match removes {
                 true => job.remove_keys_older_than(&mut conn, Duration::ZERO).map(|removed| assert_eq!(removed, 1)),

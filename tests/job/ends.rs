@@ -16,7 +16,7 @@ use diesel_named_lock::{
     job::{JobError, JobOutcome, JobState, SingletonJob},
 };
 
-use testkit::{failing::*, world::*};
+use testkit::{common::*, failing::*};
 
 use crate::database::*;
 
@@ -228,6 +228,6 @@ fn with_custom_instrumentation_the_next_run_can_execute_a_cached_statement_that_
         let (mut conn, job) = (connect(), job("failed_statement"));
         conn.set_instrumentation(|_: InstrumentationEvent<'_>| {});
         assert!(job.run(&mut conn, failing_query).is_err());
-        assert_eq!(job.run(&mut conn, same_query), Ok(JobOutcome::Ran(1.0)));
+        assert_eq!(job.run(&mut conn, succeeding_query), Ok(JobOutcome::Ran(1.0)));
     });
 }

@@ -12,9 +12,9 @@ use diesel_named_lock::{
 };
 use testkit::{
     backend::DbConnection,
+    common::*,
     hooks::{Interruptions, before_each_statement},
     interrupting::{ATTEMPTS, InterruptingProxy},
-    world::*,
 };
 
 use crate::database::*;
@@ -142,7 +142,7 @@ fn under_repeated_kill_query_every_reported_run_is_in_the_ledger() {
         let start = Instant::now();
         while start.elapsed() < Duration::from_secs(2)
             || (ran == 0 && start.elapsed() < PATIENCE)
-            || interruptions.are_awaited()
+            || interruptions.should_keep_trying()
         {
             let job = job("rain").at_most_every(HOUR).no_retry_after_failure();
             match run(&job, &mut conn) {

@@ -8,7 +8,7 @@ use std::{
 
 use diesel::{Connection, connection::SimpleConnection};
 use diesel_named_lock::job::{JobError, JobOutcome, JobState, SingletonJob, read_ledger};
-use testkit::{hooks::*, world::*};
+use testkit::{common::*, hooks::*};
 
 use crate::database::*;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use diesel::{connection::SimpleConnection, prelude::*};
 use diesel_named_lock::{NamedLockError, job::JobError};
 use log::Level;
-use testkit::{backend::DbConnection, logged::logged, proxy::Proxy, world::*};
+use testkit::{backend::DbConnection, common::*, logged::logged, proxy::Proxy};
 
 use crate::database::*;
 

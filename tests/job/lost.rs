@@ -6,7 +6,7 @@ use diesel_named_lock::{
     job::{JobError, JobState},
 };
 
-use testkit::world::*;
+use testkit::common::*;
 
 use crate::database::*;
 
@@ -73,7 +73,7 @@ fn a_run_that_swaps_its_connection_is_an_error_and_shows_as_abandoned() {
 fn a_pool_replaces_the_connection_of_a_run_whose_session_is_killed() {
     let database = database_with_ledger();
     let job = job("pooled").at_most_every(HOUR);
-    let pool = Pool::builder().max_size(1).connection_timeout(SOON).build(Manager::new(&database.url)).unwrap();
+    let pool = Pool::builder().max_size(1).connection_timeout(AMPLE_TIME).build(Manager::new(&database.url)).unwrap();
     let outcome = job.run(&mut pool.get().unwrap(), |conn| {
         let own = id(conn);
         kill(own);

@@ -11,8 +11,8 @@ use testkit::{
 
 use crate::database::*;
 
-/// Starts a child process and waits until it has connected. After [`Child::go`], the child tries to run `job` with an
-/// interval of one hour and a closure that sleeps for `work`.
+/// Starts a child process and waits until it has connected. After [`Child::proceed`], the child tries to run `job` with
+/// an interval of one hour and a closure that sleeps for `work`.
 pub fn start_machine(database: &Database, job: &SingletonJob, work: Duration) -> Child {
     start_machine_at(&database.url, job, work)
 }
@@ -20,7 +20,7 @@ pub fn start_machine(database: &Database, job: &SingletonJob, work: Duration) ->
 pub fn start_machine_at(url: &str, job: &SingletonJob, work: Duration) -> Child {
     let arguments = [url, job.name().as_str(), &work.as_millis().to_string()];
     let mut machine = Child::start(&arguments, &["--exact", "processes::a_single_machine_runs_its_job", "--nocapture"]);
-    assert_eq!(machine.hear(), "ready");
+    assert_eq!(machine.receive(), "ready");
     machine
 }
 
@@ -29,10 +29,10 @@ pub fn start_machine_at(url: &str, job: &SingletonJob, work: Duration) -> Child 
 pub fn run_one_by_one(machines: &mut [Child]) -> Vec<String> {
     let mut output = Vec::new();
     for machine in machines {
-        machine.go();
-        output.push(machine.hear());
+        machine.proceed();
+        output.push(machine.receive());
         if output.len() == 1 {
-            output.push(machine.hear());
+            output.push(machine.receive());
         }
     }
     output
@@ -45,10 +45,10 @@ pub fn run_if_child_process() -> Option<()> {
     let work = Duration::from_millis(work.parse().expect("a number"));
     let mut conn = DbConnection::establish(url).expect("a connection");
     let job = SingletonJob::new(name).expect("a valid name").at_most_every(HOUR);
-    child::say("ready");
-    child::go();
+    child::send_to_parent("ready");
+    child::wait_for_parent();
     let outcome = job.run(&mut conn, |_| {
-        child::say("working");
+        child::send_to_parent("working");
         thread::sleep(work);
         Ok::<_, JobError>(())
     });
@@ -57,6 +57,6 @@ pub fn run_if_child_process() -> Option<()> {
         JobOutcome::Busy(_) => "busy",
         JobOutcome::NotDue { .. } => "not due",
     };
-    child::say(output);
+    child::send_to_parent(output);
     Some(())
 }

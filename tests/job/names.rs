@@ -5,7 +5,7 @@ use diesel_named_lock::{
     job::{JobOutcome, SingletonJob},
 };
 
-use testkit::world::*;
+use testkit::common::*;
 
 use crate::database::*;
 
@@ -14,7 +14,7 @@ const ALIKE: [&str; 6] = ["report", "Report", "réport", "report ", "report\u{a0
 
 #[test]
 fn similar_names_are_separate_jobs() {
-    let (database, prefix) = (database_with_ledger(), fresh("name"));
+    let (database, prefix) = (database_with_ledger(), unique_name("name"));
     let mut conn = database.connect();
     for name in ALIKE {
         let job = SingletonJob::new(format!("{prefix}{name}")).unwrap().at_most_every(HOUR);
@@ -36,7 +36,7 @@ fn similar_keys_run_separately() {
 
 #[test]
 fn the_longest_names_and_keys_fit() {
-    let (database, prefix) = (database_with_ledger(), fresh("long"));
+    let (database, prefix) = (database_with_ledger(), unique_name("long"));
     let name = format!("{prefix}{}", "\u{FFFF}".repeat(LockName::MAX_CHARS - prefix.len()));
     let key = "🔒".repeat(63) + "key";
     assert_eq!(key.len(), SingletonJob::MAX_KEY_BYTES);

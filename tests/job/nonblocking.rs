@@ -20,12 +20,12 @@ use diesel_named_lock::{
 };
 use testkit::{
     backend::{AsyncDbConnection, Db},
+    common::{NEVER, assert_free, assert_free_soon, hold_elsewhere, is_alive, kill, unique_name, wait_until},
     interrupting::InterruptingProxy,
     nonblocking::{
-        begin, drop_once, id, number,
-        polling::{connect_slowly_to, connect_to, is_marked, polled},
+        begin, drop_when, id, number,
+        polling::{connect_for_polling, connect_to, is_marked_broken, poll_at_most},
     },
-    world::{NEVER, assert_free, assert_free_soon, fresh, hold_elsewhere, is_alive, kill, wait_until},
 };
 
 use crate::database::{
@@ -34,7 +34,7 @@ use crate::database::{
 };
 
 fn hourly(what: &str) -> SingletonJob {
-    SingletonJob::new(fresh(what)).expect("a valid name").at_most_every(HOUR)
+    SingletonJob::new(unique_name(what)).expect("a valid name").at_most_every(HOUR)
 }
 
 async fn run<C: NamedLockConnection<Db>>(job: &SingletonJob, conn: &mut C) -> Result<JobOutcome<()>, JobError> {
@@ -90,7 +90,7 @@ async fn a_job_is_busy_while_another_session_holds_its_lock() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_key_is_retried_after_a_failure_but_not_after_a_success() {
-    let (database, job) = (database_with_ledger(), SingletonJob::new(fresh("key")).unwrap().once_for(7));
+    let (database, job) = (database_with_ledger(), SingletonJob::new(unique_name("key")).unwrap().once_for(7));
     let mut conn = connect_to(&database.tcp_url()).await;
     let failed = job.run(&mut conn, async |_| Err::<(), _>(Error::NotFound)).await;
     assert_eq!(failed, Err(Error::NotFound));
@@ -266,7 +266,7 @@ async fn a_run_that_is_dropped_during_its_closure_is_abandoned_and_frees_its_loc
         tokio::time::sleep(NEVER).await;
         Ok::<_, JobError>(())
     };
-    drop_once(job.run(&mut conn, work), "the work to begin", begun).await;
+    drop_when(job.run(&mut conn, work), "the work to begin", begun).await;
     assert_free_soon(job.name().as_str());
     assert_eq!(last_run(&database, &job).state, JobState::Abandoned);
     let refused = run(&job, &mut conn).await;
@@ -286,9 +286,9 @@ fn job_state(database: &Database, job: &SingletonJob) -> Option<JobState> {
 async fn a_run_that_is_dropped_at_any_await_is_unrecorded_abandoned_or_successful() {
     let (database, mut seen) = (database_with_ledger(), [0; 3]);
     for polls in 1.. {
-        let (job, mut conn) = (hourly("at_any"), connect_slowly_to(&database.tcp_url()).await);
+        let (job, mut conn) = (hourly("at_any"), connect_for_polling(&database.tcp_url()).await);
         let (own, mut has_worked) = (id(&mut conn).await, false);
-        let outcome = polled(polls, {
+        let outcome = poll_at_most(polls, {
             let has_worked = &mut has_worked;
             job.run(&mut conn, async move |_| {
                 *has_worked = true;
@@ -321,9 +321,9 @@ async fn a_run_that_is_dropped_at_any_await_is_unrecorded_abandoned_or_successfu
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_run_whose_closure_cancels_a_query_is_lost_and_shows_as_abandoned() {
     let (database, job) = (database_with_ledger(), hourly("out_of_step"));
-    let mut conn = connect_slowly_to(&database.tcp_url()).await;
+    let mut conn = connect_for_polling(&database.tcp_url()).await;
     let outcome = job.run(&mut conn, async |conn| {
-        assert_eq!(polled(1, number(conn, "SELECT 7 AS number")).await, None);
+        assert_eq!(poll_at_most(1, number(conn, "SELECT 7 AS number")).await, None);
         Ok::<_, JobError>(())
     });
     let outcome = outcome.await;
@@ -335,9 +335,9 @@ async fn a_run_whose_closure_cancels_a_query_is_lost_and_shows_as_abandoned() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dropping_a_status_query_marks_the_connection_as_broken() {
     let (database, job) = (database_with_ledger(), hourly("asked"));
-    let mut conn = connect_slowly_to(&database.tcp_url()).await;
-    assert!(polled(1, job.status(&mut conn)).await.is_none());
-    assert!(is_marked(&mut conn));
+    let mut conn = connect_for_polling(&database.tcp_url()).await;
+    assert!(poll_at_most(1, job.status(&mut conn)).await.is_none());
+    assert!(is_marked_broken(&mut conn));
 }
 
 #[derive(diesel::QueryableByName)]
@@ -357,7 +357,7 @@ async fn round_trips(conn: &mut AsyncDbConnection) -> u64 {
 async fn a_run_takes_fifteen_round_trips_and_one_that_is_not_due_four() {
     let database = database_with_ledger();
     let mut conn = connect_to(&database.tcp_url()).await;
-    let job = SingletonJob::new(fresh("cost")).expect("a valid name");
+    let job = SingletonJob::new(unique_name("cost")).expect("a valid name");
     for (key, outcome, round_trips_of_run) in [(1, RAN, None), (2, RAN, Some(15)), (2, NEVER_AGAIN, Some(4))] {
         let (first, second) = (round_trips(&mut conn).await, round_trips(&mut conn).await);
         assert_eq!(run(&job.clone().once_for(key), &mut conn).await.unwrap(), outcome);
@@ -384,7 +384,7 @@ async fn async_read_ledger_returns_the_same_as_the_blocking_one() {
 async fn a_failed_period_is_retried_with_backoff_and_can_be_made_due() {
     let database = database_with_ledger();
     let mut conn = connect_to(&database.tcp_url()).await;
-    let job = SingletonJob::new(fresh("daily")).unwrap().once_per(DAY).offset(HOUR);
+    let job = SingletonJob::new(unique_name("daily")).unwrap().once_per(DAY).offset(HOUR);
     let job = job.retry_backoff(MINUTE, HOUR).max_attempts(2);
     for (attempt, now, next) in [(1, HOUR, HOUR + MINUTE), (2, HOUR + MINUTE, HOUR + DAY)] {
         conn.batch_execute(&clock_at(now)).await.unwrap();
@@ -404,7 +404,7 @@ async fn a_failed_period_is_retried_with_backoff_and_can_be_made_due() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keys_run_in_parallel_only_with_key_locks_and_can_be_removed() {
-    let (database, job) = (database_with_ledger(), SingletonJob::new(fresh("keys")).unwrap());
+    let (database, job) = (database_with_ledger(), SingletonJob::new(unique_name("keys")).unwrap());
     let (mut conn, mut other) = (connect_to(&database.tcp_url()).await, connect_to(&database.tcp_url()).await);
     let key = |key: u32| job.clone().once_for(key);
     let first = key(1).lock_per_key().run(&mut conn, async |_| {
@@ -439,7 +439,7 @@ async fn a_run_that_is_kept_alive_outlasts_wait_timeout_and_detects_a_killed_ses
             tokio::task::spawn_blocking(outlast_wait_timeout).await.unwrap();
             assert!(is_alive(session) && !watch.is_lost());
             kill(session);
-            drop_once(std::future::pending::<()>(), "the loss", || watch.is_lost()).await;
+            drop_when(std::future::pending::<()>(), "the loss", || watch.is_lost()).await;
             Ok(())
         })
         .await
@@ -468,7 +468,7 @@ async fn run_within_can_be_spawned_and_frees_its_lock_if_it_is_dropped() {
     // On diesel-async 0.9, `has_started.load` would resolve to `RunQueryDsl::load`.
     let begun =
         || AtomicBool::load(&has_started, Ordering::Relaxed) && last_run(&database, &job).state == JobState::Running;
-    drop_once(job.run_within(&mut shop, |shop| &mut shop.0, work), "the work to begin", begun).await;
+    drop_when(job.run_within(&mut shop, |shop| &mut shop.0, work), "the work to begin", begun).await;
     assert_free_soon(job.name().as_str());
 
     let (mut shop, spawned) = (Shop(connect_to(&database.tcp_url()).await), job.clone());
@@ -497,9 +497,9 @@ async fn dropping_a_run_before_it_acquires_the_lock_makes_the_pools_ping_fail() 
     let (database, job) = (database_with_ledger(), hourly("ignored"));
     crate::database::assert_runs(&job.clone().into(), &mut database.connect());
     for polls in 1.. {
-        let mut conn = connect_slowly_to(&database.tcp_url()).await;
+        let mut conn = connect_for_polling(&database.tcp_url()).await;
         conn.ping(&Verified).await.unwrap();
-        if polled(polls, run(&job, &mut conn)).await.is_some() {
+        if poll_at_most(polls, run(&job, &mut conn)).await.is_some() {
             break;
         }
         // The ping of diesel-async 0.9 does not check its result, so the first ping may accept the job's response.

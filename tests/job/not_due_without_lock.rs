@@ -6,7 +6,7 @@ use diesel_named_lock::{
     job::{JobError, JobOutcome, JobState, SingletonJob},
 };
 
-use testkit::{backend::DbConnection, world::*};
+use testkit::{backend::DbConnection, common::*};
 
 use crate::{cost::count_round_trips, database::*};
 

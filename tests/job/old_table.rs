@@ -3,7 +3,7 @@
 
 use diesel::connection::SimpleConnection;
 use diesel_named_lock::job::{JobError, SingletonJob, read_ledger};
-use testkit::{formats::*, world::*};
+use testkit::{common::*, formats::*};
 
 use crate::database::*;
 
@@ -14,7 +14,7 @@ fn jobs_without_new_options_work_on_the_table_of_each_release() {
         run_and_fail(&job, &mut conn);
         abandon(&job, &database);
         let now = set_clock(&mut conn, HOUR);
-        assert_eq!(assert_runs(&job.clone().idle_limit(HOUR).wait_for_lock(SOON), &mut conn).attempt, 3);
+        assert_eq!(assert_runs(&job.clone().idle_limit(HOUR).wait_for_lock(AMPLE_TIME), &mut conn).attempt, 3);
         assert_eq!(run(&job, &mut conn).unwrap(), NEVER_AGAIN);
         assert_eq!(database.health(&job), (Some(now), 0));
         assert_eq!(read_ledger(&mut conn).unwrap().len(), 5);

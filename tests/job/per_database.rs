@@ -5,7 +5,7 @@ use diesel_named_lock::{
     LockName, NamedLockExt,
     job::{JobError, JobOutcome, JobState, SingletonJob, read_ledger},
 };
-use testkit::world::*;
+use testkit::common::*;
 
 use crate::{cost::count_round_trips, database::*};
 

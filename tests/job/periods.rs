@@ -4,7 +4,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use diesel::connection::SimpleConnection;
 use diesel_named_lock::job::{JobError, JobOutcome, SingletonJob, server_time};
-use testkit::world::*;
+use testkit::common::*;
 
 use crate::{cost::count_round_trips, database::*};
 
@@ -226,7 +226,7 @@ fn after_a_clock_was_years_ahead_the_next_period_runs() {
 #[test]
 fn a_period_that_is_done_takes_no_lock() {
     let database = database_with_ledger();
-    let (mut conn, job) = (database.connect(), nightly().idle_limit(HOUR).wait_for_lock(SOON));
+    let (mut conn, job) = (database.connect(), nightly().idle_limit(HOUR).wait_for_lock(AMPLE_TIME));
     set_clock(&mut conn, HOUR);
     assert_runs(&job, &mut conn);
     let _held = hold_elsewhere(job.name().as_str());

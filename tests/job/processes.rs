@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use diesel_named_lock::job::JobState;
 
-use testkit::{child::Child, world::*};
+use testkit::{child::Child, common::*};
 
 use crate::{
     database::*,
@@ -21,16 +21,16 @@ fn a_single_machine_runs_its_job() {
     }
     let (database, job) = (database_with_ledger(), job("alone"));
     let mut machine = start_machine(&database, &job, WORK);
-    machine.go();
-    assert_eq!([machine.hear(), machine.hear()], ["working", "ran"]);
+    machine.proceed();
+    assert_eq!([machine.receive(), machine.receive()], ["working", "ran"]);
 }
 
 #[test]
 fn only_one_of_three_simultaneous_machines_runs_the_job() {
     let (database, job) = (database_with_ledger(), job("three"));
     let mut machines: Vec<_> = (0..3).map(|_| start_machine(&database, &job, WORK)).collect();
-    machines.iter_mut().for_each(Child::go);
-    let mut output: Vec<_> = machines.iter_mut().map(Child::hear).collect();
+    machines.iter_mut().for_each(Child::proceed);
+    let mut output: Vec<_> = machines.iter_mut().map(Child::receive).collect();
     output.sort();
     assert!(output[2] == "working" && output[..2].iter().all(|output| output != "working"), "{output:?}");
     wait_until("the job to end", || matches!(database.status(&job).state, JobState::Succeeded { .. }));
@@ -50,8 +50,8 @@ fn only_the_first_of_three_consecutive_machines_runs_the_job() {
 fn a_run_whose_process_is_killed_shows_as_abandoned_and_is_due_at_once() {
     let (database, job) = (database_with_ledger(), job("killed"));
     let mut first = start_machine(&database, &job, NEVER);
-    first.go();
-    assert_eq!(first.hear(), "working");
+    first.proceed();
+    assert_eq!(first.receive(), "working");
     let mut other = start_machine(&database, &job, Duration::ZERO);
     assert_eq!(database.status(&job).state, JobState::Running);
 
@@ -61,7 +61,7 @@ fn a_run_whose_process_is_killed_shows_as_abandoned_and_is_due_at_once() {
     let status = database.status(&job);
     assert_eq!((status.state, status.process_id), (JobState::Abandoned, process_id));
 
-    other.go();
-    assert_eq!([other.hear(), other.hear()], ["working", "ran"]);
+    other.proceed();
+    assert_eq!([other.receive(), other.receive()], ["working", "ran"]);
     assert_eq!(database.status(&job).runs, 2);
 }

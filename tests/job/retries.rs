@@ -97,7 +97,7 @@ fn a_retry_can_execute_the_cached_statement_that_has_failed() {
         let mut conn = database.connect();
         for job in [job("unrecorded"), job("recorded").once_for(1)] {
             assert!(job.run(&mut conn, failing_query).is_err());
-            assert_eq!(job.run(&mut conn, same_query), Ok(JobOutcome::Ran(1.0)));
+            assert_eq!(job.run(&mut conn, succeeding_query), Ok(JobOutcome::Ran(1.0)));
         }
     });
 }

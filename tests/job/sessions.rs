@@ -3,7 +3,7 @@
 use diesel::{Connection, connection::SimpleConnection};
 use diesel_named_lock::job::{JobError, JobOutcome, JobState, SingletonJob};
 
-use testkit::world::*;
+use testkit::common::*;
 
 use crate::database::*;
 
@@ -39,7 +39,7 @@ fn settings() -> impl Iterator<Item = &'static str> {
 fn session_settings_do_not_change_how_a_job_runs_or_is_recorded() {
     const ERROR: &str = "kein Papier in Fach é店🔒";
 
-    let (database, name) = (database_with_ledger(), fresh("odd"));
+    let (database, name) = (database_with_ledger(), unique_name("odd"));
     for (number, setting) in settings().enumerate() {
         let (mut configured, mut usual) = (database.connect(), database.connect());
         configured.batch_execute(setting).unwrap();

@@ -10,7 +10,7 @@ use std::{
 use diesel::{QueryResult, result::Error::NotFound};
 use diesel_named_lock::job::{JobError, JobOutcome, JobRun, SingletonJob};
 use fastrand::Rng;
-use testkit::{backend::DbConnection, world::*};
+use testkit::{backend::DbConnection, common::*};
 
 use crate::{database::*, monitor::alarms};
 

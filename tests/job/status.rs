@@ -6,7 +6,7 @@ use diesel::{
 };
 use diesel_named_lock::job::{JobError, JobOutcome, JobState};
 
-use testkit::world::*;
+use testkit::common::*;
 
 use crate::database::*;
 

@@ -15,7 +15,7 @@ use test_server::Server;
 
 use testkit::{
     backend::{Db, DbConnection},
-    world::*,
+    common::*,
 };
 
 use crate::{
@@ -318,7 +318,7 @@ fn assert_deadlock_returns_not_recorded<C: NamedLockConnection<Db>>(database: &D
 fn a_closure_that_leaves_its_session_unable_to_write_the_ledger_gets_not_recorded() {
     let database = database_with_ledger();
     create_table(&database);
-    let xa = fresh("xa");
+    let xa = unique_name("xa");
     let xa = format!("XA START '{xa}'; INSERT INTO written VALUES (1); XA END '{xa}'");
     for left in [
         "LOCK TABLES written WRITE",

@@ -8,7 +8,7 @@ use diesel_named_lock::{
     job::{JobError, JobOutcome},
 };
 
-use testkit::world::*;
+use testkit::common::*;
 
 use crate::database::*;
 

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use diesel::{Connection, ConnectionError};
 use diesel_named_lock::leadership::{LeaderElection, Leadership};
 
-use testkit::{backend::DbConnection, world::*};
+use testkit::{backend::DbConnection, common::*};
 
 pub type Candidate = LeaderElection<DbConnection>;
 pub type Leader = Leadership<DbConnection>;
@@ -14,13 +14,14 @@ pub type Leader = Leadership<DbConnection>;
 /// delay a ping by several seconds.
 pub const LIMIT: Duration = PATIENCE;
 
-/// The idle limit for a leader whose session is killed. It is short enough for the leader to notice within `SOON`.
+/// The idle limit for a leader whose session is killed. It is short enough for the leader to notice within
+/// `AMPLE_TIME`.
 pub const LIMIT_IF_KILLED: Duration = Duration::from_secs(15);
 
 /// The idle limit for a leader that becomes unreachable.
 pub const SHORT_LIMIT: Duration = Duration::from_secs(5);
 
-/// With the default pauses between attempts, this many failed attempts would take far longer than `SOON`.
+/// With the default pauses between attempts, this many failed attempts would take far longer than `AMPLE_TIME`.
 pub const FAILED_ATTEMPTS: u32 = 50;
 
 pub fn candidate(name: &str) -> Candidate {
@@ -40,7 +41,7 @@ pub fn candidate_with_connector(
 }
 
 pub fn elected(name: &str) -> Leader {
-    candidate(name).campaign(SOON).expect("nobody else leads")
+    candidate(name).campaign(AMPLE_TIME).expect("nobody else leads")
 }
 
 /// Returns a candidate that calls `report` with the id of each connection that it opens.
@@ -53,9 +54,9 @@ pub fn reporting_candidate(url: &str, name: &str, report: impl Fn(u64) + Send + 
     })
 }
 
-/// Asserts that less than half of `SOON` has passed since `start`. This shows that a call with a timeout or pause of
-/// `SOON` returned early.
+/// Asserts that less than half of `AMPLE_TIME` has passed since `start`. This shows that a call with a timeout or pause
+/// of `AMPLE_TIME` returned early.
 #[track_caller]
 pub fn assert_soon_after(start: Instant) {
-    assert!(start.elapsed() < SOON / 2, "{:?}", start.elapsed());
+    assert!(start.elapsed() < AMPLE_TIME / 2, "{:?}", start.elapsed());
 }

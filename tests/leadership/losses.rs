@@ -9,17 +9,17 @@ use std::{
 use diesel_named_lock::NamedLockError;
 use log::Level;
 
-use testkit::{logged::logged, proxy::Proxy, world::*};
+use testkit::{common::*, logged::logged, proxy::Proxy};
 
 use crate::fixture::*;
 
 #[test]
 fn a_leader_whose_session_is_killed_steps_down_and_another_leads() {
-    let name = fresh("killed");
-    let leader = candidate(&name).idle_limit(LIMIT_IF_KILLED).campaign(SOON).unwrap();
+    let name = unique_name("killed");
+    let leader = candidate(&name).idle_limit(LIMIT_IF_KILLED).campaign(AMPLE_TIME).unwrap();
     kill(leader.connection_id().get());
-    let next = candidate(&name).campaign(SOON).unwrap();
-    assert!(leader.stepped_down(SOON) && !leader.is_leader());
+    let next = candidate(&name).campaign(AMPLE_TIME).unwrap();
+    assert!(leader.stepped_down(AMPLE_TIME) && !leader.is_leader());
     assert!(next.is_leader());
     let lost = leader.resign();
     assert!(matches!(lost, Err(NamedLockError::Lost { .. })), "{lost:?}");
@@ -31,8 +31,8 @@ fn a_leader_whose_session_is_killed_steps_down_and_another_leads() {
 /// The failed ping must wake the leader well before the idle limit has passed.
 #[test]
 fn stepped_down_returns_as_soon_as_a_ping_fails() {
-    let (name, limit) = (fresh("woken"), Duration::from_secs(24));
-    let leader = candidate(&name).idle_limit(limit).campaign(SOON).unwrap();
+    let (name, limit) = (unique_name("woken"), Duration::from_secs(24));
+    let leader = candidate(&name).idle_limit(limit).campaign(AMPLE_TIME).unwrap();
     kill(leader.connection_id().get());
     let start = Instant::now();
     assert!(leader.stepped_down(limit));
@@ -43,7 +43,8 @@ fn stepped_down_returns_as_soon_as_a_ping_fails() {
 #[test]
 fn stepped_down_returns_if_pings_get_no_response_for_too_long() {
     let network = Proxy::to(server());
-    let leader = candidate_at(network.url(), &fresh("silent")).idle_limit(SHORT_LIMIT).campaign(SOON).unwrap();
+    let leader =
+        candidate_at(network.url(), &unique_name("silent")).idle_limit(SHORT_LIMIT).campaign(AMPLE_TIME).unwrap();
     network.partition();
     let waits = thread::spawn(move || leader.stepped_down(NEVER));
     wait_until("the leader to step down", || waits.is_finished());
@@ -52,11 +53,11 @@ fn stepped_down_returns_if_pings_get_no_response_for_too_long() {
 
 #[test]
 fn a_warning_reports_how_long_a_leader_continued_after_losing_its_lock() {
-    let name = fresh("went_on");
-    let leader = candidate(&name).idle_limit(LIMIT_IF_KILLED).campaign(SOON).unwrap();
+    let name = unique_name("went_on");
+    let leader = candidate(&name).idle_limit(LIMIT_IF_KILLED).campaign(AMPLE_TIME).unwrap();
     let session = leader.connection_id();
     kill(session.get());
-    assert!(leader.stepped_down(SOON));
+    assert!(leader.stepped_down(AMPLE_TIME));
     let entries = logged(|| drop(leader));
     let prefix = format!("the leader for named lock `{name}` on connection {session} continued for ");
     let warning = entries.iter().find(|entry| entry.text.starts_with(&prefix)).unwrap_or_else(|| panic!("{entries:?}"));
@@ -66,11 +67,11 @@ fn a_warning_reports_how_long_a_leader_continued_after_losing_its_lock() {
 #[test]
 fn a_leader_in_a_network_partition_steps_down_before_another_leads() {
     for _ in 0..3 {
-        let (network, name) = (Proxy::to(server()), fresh("silent"));
-        let leader = candidate_at(network.url(), &name).idle_limit(SHORT_LIMIT).campaign(SOON).unwrap();
+        let (network, name) = (Proxy::to(server()), unique_name("silent"));
+        let leader = candidate_at(network.url(), &name).idle_limit(SHORT_LIMIT).campaign(AMPLE_TIME).unwrap();
         network.partition();
         thread::scope(|scope| {
-            let next = scope.spawn(|| candidate(&name).campaign(SOON).unwrap());
+            let next = scope.spawn(|| candidate(&name).campaign(AMPLE_TIME).unwrap());
             let next = next.join().unwrap();
             assert!(!leader.is_leader(), "two leaders: {leader:?}");
             assert!(next.is_leader());
@@ -86,22 +87,22 @@ fn a_leader_in_a_network_partition_steps_down_before_another_leads() {
 
 #[test]
 fn resigning_in_a_network_partition_returns_lost_instead_of_hanging() {
-    let (network, name) = (Proxy::to(server()), fresh("resigned_silent"));
-    let leader = candidate_at(network.url(), &name).idle_limit(SHORT_LIMIT).campaign(SOON).unwrap();
+    let (network, name) = (Proxy::to(server()), unique_name("resigned_silent"));
+    let leader = candidate_at(network.url(), &name).idle_limit(SHORT_LIMIT).campaign(AMPLE_TIME).unwrap();
     network.partition();
     let (resigned, outcome) = mpsc::channel();
     thread::spawn(move || resigned.send(leader.resign()));
-    let lost = outcome.recv_timeout(SOON).expect("it ends when the lock counts as lost");
+    let lost = outcome.recv_timeout(AMPLE_TIME).expect("it ends when the lock counts as lost");
     assert!(matches!(lost, Err(NamedLockError::Lost { .. })), "{lost:?}");
     assert_free_soon(&name);
 }
 
 #[test]
 fn a_leader_that_was_deposed_does_not_lead_again_when_the_network_recovers() {
-    let (network, name) = (Proxy::to(server()), fresh("resumed"));
-    let leader = candidate_at(network.url(), &name).idle_limit(SHORT_LIMIT).campaign(SOON).unwrap();
+    let (network, name) = (Proxy::to(server()), unique_name("resumed"));
+    let leader = candidate_at(network.url(), &name).idle_limit(SHORT_LIMIT).campaign(AMPLE_TIME).unwrap();
     network.partition();
-    assert!(leader.stepped_down(SOON));
+    assert!(leader.stepped_down(AMPLE_TIME));
     network.resume();
     assert!(!leader.is_leader());
     drop(leader);

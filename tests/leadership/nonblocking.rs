@@ -16,10 +16,12 @@ use diesel_named_lock::{
 use log::Level;
 use testkit::{
     backend::AsyncDbConnection,
+    common::{
+        AMPLE_TIME, assert_free, hold_elsewhere, holder, is_alive, is_in_state, kill, server, unique_name, wait_until,
+    },
     logged::logged,
     nonblocking::{connect, id, until},
-    round_trips::last_statement,
-    world::{SOON, assert_free, fresh, hold_elsewhere, holder, is_alive, is_in_state, kill, server, wait_until},
+    round_trips::statement_counter,
 };
 use tokio::{runtime::Runtime, sync::mpsc, time::timeout};
 
@@ -34,13 +36,13 @@ fn candidate(name: &str) -> LeaderElection<AsyncDbConnection> {
 
 #[tokio::test]
 async fn a_leader_that_resigns_hands_over_to_the_next_candidate() {
-    let name = fresh("resigns");
+    let name = unique_name("resigns");
     let (first, second) = (candidate(&name), candidate(&name));
-    let leadership = first.campaign(SOON).await.unwrap();
+    let leadership = first.campaign(AMPLE_TIME).await.unwrap();
     assert!(leadership.is_leader());
     assert_eq!(holder(&name), Some(leadership.connection_id().get()));
     assert_eq!(second.leader().await.unwrap().map(|leader| leader.connection_id), Some(leadership.connection_id()));
-    let next = tokio::spawn(async move { second.campaign(SOON).await.unwrap() });
+    let next = tokio::spawn(async move { second.campaign(AMPLE_TIME).await.unwrap() });
     leadership.resign().await.unwrap();
     let next = next.await.unwrap();
     assert!(next.is_leader());
@@ -51,7 +53,7 @@ async fn a_leader_that_resigns_hands_over_to_the_next_candidate() {
 
 #[tokio::test]
 async fn a_campaign_that_times_out_names_the_leader() {
-    let name = fresh("busy");
+    let name = unique_name("busy");
     let elsewhere = hold_elsewhere(&name);
     let error = candidate(&name).campaign(Duration::from_millis(300)).await.map(drop).unwrap_err();
     assert!(error.is_timeout(), "{error:?}");
@@ -61,7 +63,7 @@ async fn a_campaign_that_times_out_names_the_leader() {
 /// A firewall may drop a connection that is silent for a long time. The candidate would then never become the leader.
 #[tokio::test]
 async fn a_waiting_candidate_periodically_sends_a_new_statement_on_the_same_connection() {
-    let name = fresh("patient");
+    let name = unique_name("patient");
     let elsewhere = hold_elsewhere(&name);
     let (report, mut reports) = mpsc::unbounded_channel();
     let connect = move || {
@@ -76,18 +78,18 @@ async fn a_waiting_candidate_periodically_sends_a_new_statement_on_the_same_conn
     let next = tokio::spawn(async move { patient.campaign(Duration::MAX).await.unwrap().connection_id().get() });
     let session = reports.recv().await.unwrap();
     until("the candidate to wait", || is_in_state(session, "User lock")).await;
-    let first = last_statement(session);
-    until("the candidate to ask again", || last_statement(session) > first).await;
+    let first = statement_counter(session);
+    until("the candidate to ask again", || statement_counter(session) > first).await;
     drop(elsewhere);
     assert_eq!(next.await.unwrap(), session, "it has kept its connection");
 }
 
 #[tokio::test]
 async fn a_leader_whose_session_is_killed_steps_down_and_its_resignation_is_an_error() {
-    let name = fresh("killed");
-    let leadership = candidate(&name).idle_limit(LIMIT_IF_KILLED).campaign(SOON).await.unwrap();
+    let name = unique_name("killed");
+    let leadership = candidate(&name).idle_limit(LIMIT_IF_KILLED).campaign(AMPLE_TIME).await.unwrap();
     kill(leadership.connection_id().get());
-    timeout(SOON, leadership.stepped_down()).await.expect("it steps down by itself");
+    timeout(AMPLE_TIME, leadership.stepped_down()).await.expect("it steps down by itself");
     assert!(!leadership.is_leader());
     let error = leadership.resign().await.unwrap_err();
     assert!(matches!(error, NamedLockError::Lost { .. }), "{error:?}");
@@ -95,13 +97,13 @@ async fn a_leader_whose_session_is_killed_steps_down_and_its_resignation_is_an_e
 
 #[tokio::test]
 async fn a_leader_steps_down_when_asked_and_holds_its_lock_until_it_resigns() {
-    let name = fresh("asked");
+    let name = unique_name("asked");
     let election = candidate(&name);
-    let led = election.lead(SOON, async |leadership| {
+    let led = election.lead(AMPLE_TIME, async |leadership| {
         let step_down = leadership.step_down();
         tokio::spawn(async move { step_down.request() });
-        timeout(SOON, leadership.stepped_down()).await.expect("it steps down when asked");
-        timeout(SOON, leadership.stepped_down()).await.expect("an earlier request counts, too");
+        timeout(AMPLE_TIME, leadership.stepped_down()).await.expect("it steps down when asked");
+        timeout(AMPLE_TIME, leadership.stepped_down()).await.expect("an earlier request counts, too");
         !leadership.is_leader() && holder(leadership.name().as_str()).is_some()
     });
     let led = led.await.unwrap();
@@ -112,21 +114,21 @@ async fn a_leader_steps_down_when_asked_and_holds_its_lock_until_it_resigns() {
 #[tokio::test]
 async fn an_invalid_idle_limit_is_refused_before_any_io() {
     let connect = || async { unreachable!("it is refused before") as ConnectionResult<AsyncDbConnection> };
-    let election = LeaderElection::new(fresh("limit"), connect).unwrap().idle_limit(Duration::ZERO);
+    let election = LeaderElection::new(unique_name("limit"), connect).unwrap().idle_limit(Duration::ZERO);
     let refused = election.campaign(Duration::MAX).await.map(drop).unwrap_err();
     assert!(matches!(refused, CampaignError::Lock(NamedLockError::InvalidIdleLimit(_))), "{refused:?}");
 }
 
 #[tokio::test]
 async fn dropping_a_leadership_lets_the_next_candidate_lead() {
-    let name = fresh("dropped");
-    drop(candidate(&name).campaign(SOON).await.unwrap());
-    candidate(&name).campaign(SOON).await.unwrap().resign().await.unwrap();
+    let name = unique_name("dropped");
+    drop(candidate(&name).campaign(AMPLE_TIME).await.unwrap());
+    candidate(&name).campaign(AMPLE_TIME).await.unwrap().resign().await.unwrap();
 }
 
 #[tokio::test]
 async fn dropping_a_campaign_ends_its_waiting_session() {
-    let name = fresh("gives_up");
+    let name = unique_name("gives_up");
     let elsewhere = hold_elsewhere(&name);
     let mut conn = connect().await;
     let id = id(&mut conn).await;
@@ -145,20 +147,29 @@ async fn dropping_a_campaign_ends_its_waiting_session() {
 #[tokio::test]
 async fn a_campaign_pauses_for_at_most_longest_pause() {
     let attempts = AtomicU32::new(0);
-    let election = LeaderElection::new(fresh("pauses"), move || {
+    let election = LeaderElection::new(unique_name("pauses"), move || {
         let is_refused = attempts.fetch_add(1, Ordering::Relaxed) < FAILED_ATTEMPTS;
         async move { if is_refused { Err("refused") } else { Ok(connect().await) } }
     });
     server();
-    election.unwrap().longest_pause(Duration::from_millis(1)).campaign(SOON).await.unwrap().resign().await.unwrap();
+    election
+        .unwrap()
+        .longest_pause(Duration::from_millis(1))
+        .campaign(AMPLE_TIME)
+        .await
+        .unwrap()
+        .resign()
+        .await
+        .unwrap();
 }
 
 #[test]
 fn a_leader_that_continues_after_a_loss_is_logged_whether_it_resigns_or_is_dropped() {
     let runtime = Runtime::new().unwrap();
     let [resigns, is_dropped] = [(); 2].map(|()| {
-        let leadership =
-            runtime.block_on(candidate(&fresh("went_on")).idle_limit(LIMIT_IF_KILLED).campaign(SOON)).unwrap();
+        let leadership = runtime
+            .block_on(candidate(&unique_name("went_on")).idle_limit(LIMIT_IF_KILLED).campaign(AMPLE_TIME))
+            .unwrap();
         kill(leadership.connection_id().get());
         leadership
     });

@@ -5,7 +5,7 @@ use std::sync::mpsc;
 use diesel::{Connection, connection::SimpleConnection};
 use diesel_named_lock::fence::{self, FenceError};
 
-use testkit::{backend::DbConnection, database::database, world::*};
+use testkit::{backend::DbConnection, common::*, database::database};
 
 use crate::fixture::*;
 
@@ -13,16 +13,16 @@ const UP: &str = include_str!("../../migrations/00000000000001-namedlock_create_
 
 #[test]
 fn terms_increase_and_a_deposed_leaders_term_is_stale() {
-    let (database, name) = (database(), fresh("term"));
+    let (database, name) = (database(), unique_name("term"));
     let mut writer = database.connect();
     writer.batch_execute(UP).unwrap();
     let mut check = |term| writer.transaction(|conn| fence::check(conn, &*name, term));
     let candidate = candidate_at(&database.url, &name);
-    let deposed = candidate.campaign(SOON).unwrap();
+    let deposed = candidate.campaign(AMPLE_TIME).unwrap();
     let first = deposed.term().unwrap();
     check(first).expect("it leads");
     kill(deposed.connection_id().get());
-    let next = candidate.campaign(SOON).unwrap();
+    let next = candidate.campaign(AMPLE_TIME).unwrap();
     assert!(next.term().unwrap() > first);
     // The old term is refused whether or not the old leader has noticed that it was deposed.
     let refused = check(first);
@@ -32,8 +32,8 @@ fn terms_increase_and_a_deposed_leaders_term_is_stale() {
 
 #[test]
 fn a_leader_without_the_table_has_no_term() {
-    let (database, name) = (database(), fresh("no_term"));
-    let leader = candidate_at(&database.url, &name).campaign(SOON).unwrap();
+    let (database, name) = (database(), unique_name("no_term"));
+    let leader = candidate_at(&database.url, &name).campaign(AMPLE_TIME).unwrap();
     assert_eq!(leader.term(), None);
     leader.resign().unwrap();
 }
@@ -42,11 +42,11 @@ fn a_leader_without_the_table_has_no_term() {
 /// transaction ends.
 #[test]
 fn a_term_that_can_not_be_issued_is_requested_again() {
-    let (database, name) = (database(), fresh("term_held_up"));
+    let (database, name) = (database(), unique_name("term_held_up"));
     let mut writer = database.connect();
     writer.batch_execute(UP).unwrap();
     let candidate = candidate_at(&database.url, &name);
-    let leader = candidate.campaign(SOON).unwrap();
+    let leader = candidate.campaign(AMPLE_TIME).unwrap();
     let first = leader.term().unwrap();
     leader.resign().unwrap();
     let (report, reports) = mpsc::channel();
@@ -62,7 +62,7 @@ fn a_term_that_can_not_be_issued_is_requested_again() {
     std::thread::scope(|scope| {
         let next = writer.transaction(|conn| {
             fence::check(conn, &*name, first)?;
-            let next = scope.spawn(move || impatient.campaign(SOON).unwrap());
+            let next = scope.spawn(move || impatient.campaign(AMPLE_TIME).unwrap());
             reports.recv().expect("the first attempt");
             reports.recv().expect("the second one, after the end of the first");
             Ok::<_, FenceError>(next)

@@ -7,7 +7,9 @@ use diesel::{Connection, connection::SimpleConnection};
 use diesel_migrations::MigrationHarness;
 use diesel_named_lock::migration::{MigrationError, MigrationExt};
 use tempfile::TempDir;
-use testkit::{backend::DbConnection, interrupting::InterruptingProxy, refusals::refusals, world::*};
+use testkit::{
+    backend::DbConnection, common::*, interrupting::InterruptingProxy, statement_failures::statement_failures,
+};
 
 use crate::fixture::*;
 
@@ -31,16 +33,16 @@ fn assert_a_success_is_committed(
     fs::write(folder.path().join("1_one/metadata.toml"), "run_in_transaction = false").unwrap();
     let (mut observer, lock) = (database.connect(), lock_name(&database));
     observer.batch_execute("CREATE TABLE steps (ups INT, downs INT); INSERT INTO steps VALUES (0, 0)").unwrap();
-    observer.batch_execute(&format!("SET lock_wait_timeout = {}", SOON.as_secs())).unwrap();
+    observer.batch_execute(&format!("SET lock_wait_timeout = {}", AMPLE_TIME.as_secs())).unwrap();
     assert!(observer.applied_migrations().unwrap().is_empty());
-    for refusal in refusals(&database.tcp_url()) {
+    for failure in statement_failures(&database.tcp_url()) {
         observer.batch_execute("UPDATE steps SET ups = 0, downs = 0; DELETE FROM __diesel_schema_migrations").unwrap();
         if downs > 0 {
             observer.batch_execute("INSERT INTO __diesel_schema_migrations (version) VALUES ('1')").unwrap();
         }
-        let mut conn = refusal.connect();
+        let mut conn = failure.connect();
         let result = migrate(&mut conn, &folder);
-        refusal.finish(&mut conn);
+        failure.finish(&mut conn);
         assert_free_soon(&lock);
         if conn.batch_execute("DO 0").is_ok() {
             assert_eq!(number(&mut conn, "SELECT @@foreign_key_checks AS number"), Some(1), "{result:?}");
@@ -57,7 +59,7 @@ fn assert_a_success_is_committed(
 fn a_successful_run_is_committed_and_recorded() {
     for change in SESSION_CHANGES {
         assert_a_success_is_committed(change, [1, 0], |conn, folder| {
-            conn.run_pending_migrations_locked(source(folder), SOON).map(drop)
+            conn.run_pending_migrations_locked(source(folder), AMPLE_TIME).map(drop)
         });
     }
 }
@@ -66,7 +68,7 @@ fn a_successful_run_is_committed_and_recorded() {
 fn a_successful_revert_is_committed_and_removes_the_record() {
     for change in SESSION_CHANGES {
         assert_a_success_is_committed(change, [0, 1], |conn, folder| {
-            conn.revert_last_migration_locked(source(folder), SOON).map(drop)
+            conn.revert_last_migration_locked(source(folder), AMPLE_TIME).map(drop)
         });
     }
 }
@@ -75,7 +77,7 @@ fn a_successful_revert_is_committed_and_removes_the_record() {
 fn a_successful_redo_commits_both_the_revert_and_the_run() {
     for change in SESSION_CHANGES {
         assert_a_success_is_committed(change, [1, 1], |conn, folder| {
-            conn.redo_last_migration_locked(source(folder), SOON).map(drop)
+            conn.redo_last_migration_locked(source(folder), AMPLE_TIME).map(drop)
         });
     }
 }
@@ -89,7 +91,7 @@ fn a_commit_that_fails_at_every_attempt_fails_the_migration() {
     let proxy = InterruptingProxy::to(&database.tcp_url());
     let mut conn = DbConnection::establish(proxy.url()).unwrap();
     proxy.interrupt(u32::MAX, "COMMIT");
-    let result = conn.run_pending_migrations_locked(source(&folder), SOON);
+    let result = conn.run_pending_migrations_locked(source(&folder), AMPLE_TIME);
     assert!(matches!(result, Err(MigrationError::Failed { .. })), "{result:?}");
     assert!(database.connect().applied_migrations().unwrap().is_empty());
 }

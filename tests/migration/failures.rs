@@ -8,7 +8,7 @@ use diesel_named_lock::{
     migration::{MigrationError, MigrationExt, Step},
 };
 
-use testkit::world::*;
+use testkit::common::*;
 
 use crate::fixture::*;
 
@@ -22,7 +22,7 @@ fn a_failed_migration_is_reported_with_its_version_and_the_completed_versions() 
     ]);
     // The second run fails at the same migration, because the first run left the table `half` behind.
     for before in [&["1"][..], &[]] {
-        let error = database.connect().run_pending_migrations_locked(source(&migrations), SOON).unwrap_err();
+        let error = database.connect().run_pending_migrations_locked(source(&migrations), AMPLE_TIME).unwrap_err();
         let message = error.to_string();
         assert!(message.starts_with("migration 2_two failed to run (version 2; completed before it: "), "{message}");
         let MigrationError::Failed { step, version, name, done, .. } = error else { panic!("{message}") };
@@ -37,7 +37,7 @@ fn a_failed_migration_is_reported_with_its_version_and_the_completed_versions() 
 #[test]
 fn a_session_killed_in_the_middle_is_reported_with_the_version_that_was_running() {
     let database = database();
-    let gate = fresh("gate");
+    let gate = unique_name("gate");
     let _gate_holder = hold_elsewhere(&gate);
     let stuck = format!("CREATE TABLE half (id INT); DO GET_LOCK('{gate}', 60)");
     let migrations = migrations(&[("1_one", "CREATE TABLE one (id INT)", ""), ("2_two", &stuck, "")]);
@@ -49,7 +49,7 @@ fn a_session_killed_in_the_middle_is_reported_with_the_version_that_was_running(
             wait_until_waiting(own);
             kill(own);
         });
-        conn.run_pending_migrations_locked(source(&migrations), SOON)
+        conn.run_pending_migrations_locked(source(&migrations), AMPLE_TIME)
     });
     match outcome {
         Err(MigrationError::Failed { version, done, .. }) => {
@@ -67,7 +67,7 @@ fn a_lock_lost_during_migrations_is_reported_with_the_completed_versions() {
     let database = database();
     let releases_lock =
         migrations(&[("1_one", "CREATE TABLE one (id INT)", ""), ("2_two", "DO RELEASE_ALL_LOCKS()", "")]);
-    match database.connect().run_pending_migrations_locked(source(&releases_lock), SOON) {
+    match database.connect().run_pending_migrations_locked(source(&releases_lock), AMPLE_TIME) {
         Err(MigrationError::Lost { done, source: NamedLockError::Lost { .. }, .. }) => {
             assert_eq!(version_strings(done), ["1", "2"])
         }
@@ -77,9 +77,9 @@ fn a_lock_lost_during_migrations_is_reported_with_the_completed_versions() {
 
 #[test]
 fn a_connection_without_a_database_is_refused() {
-    let (mut conn, gone) = (connect(), fresh("gone"));
+    let (mut conn, gone) = (connect(), unique_name("gone"));
     conn.batch_execute(&format!("CREATE DATABASE {gone}; USE {gone}; DROP DATABASE {gone}")).unwrap();
-    let error = conn.run_pending_migrations_locked(source(&three_tables()), SOON).unwrap_err();
+    let error = conn.run_pending_migrations_locked(source(&three_tables()), AMPLE_TIME).unwrap_err();
     assert!(matches!(error, MigrationError::NoDatabase), "{error:?}");
     conn.batch_execute("DO 0").unwrap();
 }
@@ -89,7 +89,7 @@ fn an_open_transaction_is_refused_and_nothing_is_run() {
     let database = database();
     let mut conn = database.connect();
     conn.transaction(|conn| {
-        let error = conn.run_pending_migrations_locked(source(&three_tables()), SOON).unwrap_err();
+        let error = conn.run_pending_migrations_locked(source(&three_tables()), AMPLE_TIME).unwrap_err();
         assert!(matches!(error, MigrationError::Lock(NamedLockError::OpenTransaction { .. })), "{error:?}");
         QueryResult::Ok(())
     })
@@ -104,7 +104,7 @@ fn a_broken_connection_is_reported_and_nothing_is_run() {
     let own = id(&mut conn);
     kill(own);
     wait_until("the session to end", || !is_alive(own));
-    let error = conn.run_pending_migrations_locked(source(&three_tables()), SOON).unwrap_err();
+    let error = conn.run_pending_migrations_locked(source(&three_tables()), AMPLE_TIME).unwrap_err();
     assert!(matches!(error, MigrationError::Unplanned { .. }), "{error:?}");
     assert!(!database.has_table("one"));
 }
@@ -115,7 +115,7 @@ fn a_broken_connection_is_reported_and_nothing_is_run() {
 fn after_a_query_of_the_harness_was_killed_the_same_connection_can_try_again() {
     let (database, migrations) = (database(), three_tables());
     let mut conn = database.connect();
-    conn.run_pending_migrations_locked(source(&migrations), SOON).unwrap();
+    conn.run_pending_migrations_locked(source(&migrations), AMPLE_TIME).unwrap();
     // With these settings, a plain `SELECT` waits for locked rows.
     conn.batch_execute("SET SESSION TRANSACTION ISOLATION LEVEL SERIALIZABLE; SET autocommit = 0").unwrap();
     let (own, mut other) = (id(&mut conn), database.connect());
@@ -123,7 +123,7 @@ fn after_a_query_of_the_harness_was_killed_the_same_connection_can_try_again() {
 
     let tries = thread::spawn(move || {
         let pending = crate::fixture::migrations(&[("4_four", "DO 4", "")]);
-        let mut run = || conn.run_pending_migrations_locked(source(&pending), SOON);
+        let mut run = || conn.run_pending_migrations_locked(source(&pending), AMPLE_TIME);
         (run(), run())
     });
     // Kill the query that this crate sends before it acquires the lock, and then the query of Diesel's harness.

@@ -9,7 +9,7 @@ use diesel_named_lock::{
     migration::{self, MigrationError, MigrationExt},
 };
 use log::Level;
-use testkit::{logged::logged, world::*};
+use testkit::{common::*, logged::logged};
 
 use crate::fixture::*;
 
@@ -28,7 +28,7 @@ fn while_the_lock_is_held_elsewhere_nothing_is_run_or_reverted() {
     assert!(!database.has_table("one"));
     drop(elsewhere);
 
-    conn.run_pending_migrations_locked(source(&migrations), SOON).unwrap();
+    conn.run_pending_migrations_locked(source(&migrations), AMPLE_TIME).unwrap();
     let _elsewhere = hold_elsewhere(&lock_name(&database));
     assert_busy(conn.revert_last_migration_locked(source(&migrations), short));
     assert_busy(conn.revert_all_migrations_locked(source(&migrations), short));
@@ -40,7 +40,7 @@ fn while_the_lock_is_held_elsewhere_nothing_is_run_or_reverted() {
 fn a_pooled_connection_migrates_and_returns_to_the_pool_without_the_lock() {
     let (database, migrations) = (database(), three_tables());
     let pool = database.pool_of_one();
-    let ran = pool.get().unwrap().run_pending_migrations_locked(source(&migrations), SOON).unwrap();
+    let ran = pool.get().unwrap().run_pending_migrations_locked(source(&migrations), AMPLE_TIME).unwrap();
     assert_eq!(version_strings(ran), ["1", "2", "3"]);
     assert_healthy(&pool, &lock_name(&database));
 }
@@ -56,10 +56,10 @@ fn databases_on_one_server_do_not_wait_for_each_other() {
 /// A database name has at most 64 characters (MySQL manual, "Identifier Length Limits").
 #[test]
 fn the_longest_database_name_has_a_valid_lock_and_letter_case_is_ignored() {
-    let plain = fresh("case");
+    let plain = unique_name("case");
     let long = database_named(format!("{plain}_{}", "l".repeat(63 - plain.len())));
     assert_eq!(long.name.len(), 64);
-    long.connect().run_pending_migrations_locked(source(&three_tables()), SOON).unwrap();
+    long.connect().run_pending_migrations_locked(source(&three_tables()), AMPLE_TIME).unwrap();
 
     let (lower, upper) = (database_named(format!("{plain}_a")), database_named(format!("{plain}_A")));
     assert_eq!(lock_name(&lower), lock_name(&upper));
@@ -68,7 +68,7 @@ fn the_longest_database_name_has_a_valid_lock_and_letter_case_is_ignored() {
 
 #[test]
 fn a_database_has_one_lock_whatever_the_sessions_character_set() {
-    let database = database_named(fresh("é店"));
+    let database = database_named(unique_name("é店"));
     let mut conn = connect();
     conn.batch_execute(&format!("USE {}", database.name)).unwrap();
     let usual = migration::database_lock(&mut conn).unwrap();
@@ -76,7 +76,7 @@ fn a_database_has_one_lock_whatever_the_sessions_character_set() {
         conn.batch_execute(&format!("SET NAMES {charset}")).unwrap();
         assert_eq!(migration::database_lock(&mut conn).unwrap(), usual, "{charset}");
     }
-    let ran = conn.run_pending_migrations_locked(source(&three_tables()), SOON).unwrap();
+    let ran = conn.run_pending_migrations_locked(source(&three_tables()), AMPLE_TIME).unwrap();
     assert_eq!(version_strings(ran), ["1", "2", "3"]);
 }
 
@@ -84,7 +84,7 @@ fn a_database_has_one_lock_whatever_the_sessions_character_set() {
 fn migrations_can_run_under_a_custom_lock() {
     let (database, migrations) = (database(), three_tables());
     let mut conn = database.connect();
-    let name = fresh("schema");
+    let name = unique_name("schema");
     let _elsewhere = hold_elsewhere(&lock_name(&database));
     let own = id(&mut conn);
     let outcome = NamedLock::new(&name).unwrap().run(&mut conn, |conn| {

@@ -9,9 +9,9 @@ use diesel_named_lock::migration::{MigrationError, MigrationExt, database_lock};
 use tempfile::TempDir;
 use testkit::{
     backend::AsyncDbConnection,
+    common::{AMPLE_TIME, assert_free, assert_free_soon},
     database::{Database, database},
     nonblocking::{Manager, number},
-    world::{SOON, assert_free, assert_free_soon},
 };
 use tokio::task::spawn_blocking;
 
@@ -31,7 +31,7 @@ pub fn wrapper(url: &str) -> AsyncConnectionWrapper<AsyncDbConnection> {
 
 async fn migrate(database: &Database, migrations: &TempDir) -> Result<usize, MigrationError> {
     let (url, source) = (database.tcp_url(), FileBasedMigrations::from_path(migrations.path()).unwrap());
-    let migrated = spawn_blocking(move || Ok(wrapper(&url).run_pending_migrations_locked(source, SOON)?.len()));
+    let migrated = spawn_blocking(move || Ok(wrapper(&url).run_pending_migrations_locked(source, AMPLE_TIME)?.len()));
     migrated.await.expect("no panic")
 }
 
@@ -79,7 +79,7 @@ async fn a_wrapped_connection_returns_to_its_pool_with_its_settings_restored() {
     let pool = Pool::builder().max_size(1).build(Manager::new(database.tcp_url())).await.unwrap();
     let mut conn = AsyncConnectionWrapper::<_>::from(pool.get_owned().await.unwrap());
     let source = FileBasedMigrations::from_path(migrations.path()).unwrap();
-    spawn_blocking(move || conn.run_pending_migrations_locked(source, SOON)).await.unwrap().unwrap();
+    spawn_blocking(move || conn.run_pending_migrations_locked(source, AMPLE_TIME)).await.unwrap().unwrap();
     assert_eq!(number(&mut pool.get().await.unwrap(), "SELECT @@foreign_key_checks AS number").await, 1);
     assert_eq!(pool.state().statistics.connections_created, 1);
 }

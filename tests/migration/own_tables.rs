@@ -10,10 +10,10 @@ use test_server::galera_library;
 use testkit::{
     backend::DbConnection,
     clusters::{connect_to, galera::first_node},
+    common::*,
     formats::*,
     hooks::before_statement,
     interrupting::InterruptingProxy,
-    world::*,
 };
 
 use crate::fixture::*;
@@ -54,7 +54,7 @@ fn migrator(database: &Database, privileges: &str) -> DbConnection {
 fn a_new_database_needs_only_the_privilege_to_create() {
     for privileges in ["CREATE", "CREATE, SELECT"] {
         let database = database();
-        migrator(&database, privileges).run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();
+        migrator(&database, privileges).run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap();
         assert_current(&database);
     }
 }
@@ -64,7 +64,7 @@ fn the_tables_are_created_and_upgraded_with_alter_algorithm_inplace() {
     for database in [database(), database_of(FIRST_RELEASE)] {
         let mut conn = database.connect();
         conn.batch_execute("SET @unused = 0 /*M! , alter_algorithm = INPLACE */").unwrap();
-        conn.run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();
+        conn.run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap();
         assert_current(&database);
     }
 }
@@ -73,10 +73,11 @@ fn the_tables_are_created_and_upgraded_with_alter_algorithm_inplace() {
 fn an_upgrade_without_a_privilege_fails_and_names_it() {
     for database in RELEASES.map(database_of) {
         for (privileges, missing) in [("CREATE, ALTER", "SELECT"), ("CREATE, SELECT", "ALTER")] {
-            let error = migrator(&database, privileges).run_pending_migrations_locked(MIGRATIONS, SOON).unwrap_err();
+            let error =
+                migrator(&database, privileges).run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap_err();
             assert!(error.to_string().contains(&format!("{missing} command denied")), "{error}");
         }
-        migrator(&database, "CREATE, ALTER, SELECT").run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();
+        migrator(&database, "CREATE, ALTER, SELECT").run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap();
         assert_current(&database);
     }
 }
@@ -106,10 +107,10 @@ fn on_galera_a_migration_of_the_crate_is_retried_after_a_refused_commit() {
     let node = first_node();
     for autocommit in [0, 1] {
         let proxy = InterruptingProxy::to(node.tcp_url());
-        let (mut conn, name) = (DbConnection::establish(proxy.url()).unwrap(), fresh("refused"));
+        let (mut conn, name) = (DbConnection::establish(proxy.url()).unwrap(), unique_name("refused"));
         conn.batch_execute(&format!("CREATE DATABASE {name}; USE {name}; SET autocommit = {autocommit}")).unwrap();
         conn.set_instrumentation(before_statement(1, "INSERT INTO `__diesel", move || proxy.interrupt(1, "COMMIT")));
-        assert_eq!(conn.run_pending_migrations_locked(MIGRATIONS, SOON).unwrap().len(), 4);
+        assert_eq!(conn.run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap().len(), 4);
         let recorded = format!("SELECT COUNT(*) AS number FROM {name}.__diesel_schema_migrations");
         assert_eq!(number(&mut connect_to(&node), &recorded), Some(4));
     }
@@ -122,7 +123,7 @@ mod galera {
     };
 
     use diesel_named_lock::migration::MigrationError;
-    use testkit::clusters::{galera::Cluster, side_by_side};
+    use testkit::clusters::{galera::Cluster, in_parallel};
 
     use super::*;
 
@@ -139,8 +140,9 @@ mod galera {
             conn.set_instrumentation(before_statement(1, "INSERT INTO `__diesel", move || proxy.interrupt(2, "")));
             conn
         };
-        assert_eq!(aborted_once().run_pending_migrations_locked(MIGRATIONS, SOON).unwrap().len(), 4);
-        let failed = aborted_once().run_pending_migrations_locked(source(&migrations(&[("1_one", "DO 0", "")])), SOON);
+        assert_eq!(aborted_once().run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap().len(), 4);
+        let failed =
+            aborted_once().run_pending_migrations_locked(source(&migrations(&[("1_one", "DO 0", "")])), AMPLE_TIME);
         assert!(matches!(failed, Err(MigrationError::Failed { .. })), "{failed:?}");
     }
 
@@ -153,14 +155,14 @@ mod galera {
         let current = definitions(&mut database_of("54a3d8e").connect());
         for round in 0..20 {
             let ready = AtomicU32::new(0);
-            side_by_side::<2, _>(|node| {
+            in_parallel::<2, _>(|node| {
                 let mut conn = connect_to(&cluster.nodes[node]);
                 conn.batch_execute(&format!("CREATE DATABASE IF NOT EXISTS new_{round}; USE new_{round}")).unwrap();
                 ready.fetch_add(1, SeqCst);
                 // Wait with a timeout first, because the barrier would hang if the other node's thread had panicked.
                 wait_until("both nodes to have the database", || ready.load(SeqCst) == 2);
                 barrier.wait();
-                conn.run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();
+                conn.run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap();
                 assert_eq!(definitions(&mut conn), current);
             });
         }

@@ -7,7 +7,7 @@ use tempfile::TempDir;
 use testkit::{
     backend::DbConnection,
     child::{self, Child},
-    world::{PATIENCE, id},
+    common::{PATIENCE, id},
 };
 
 use crate::fixture::{Database, database, three_tables, version_strings};
@@ -20,20 +20,21 @@ fn a_single_process_runs_every_migration() {
     }
     let (database, migrations) = (database(), three_tables());
     let mut process = Process::start(&database, &migrations);
-    process.go();
+    process.proceed();
     assert_eq!(process.outcome(), "ran 1 2 3");
 }
 
-/// Runs in the child process. Prints the connection id, waits for [`Process::go`], migrates, and prints the outcome.
+/// Runs in the child process. Prints the connection id, waits for [`Process::proceed`], migrates, and prints the
+/// outcome.
 fn migrate(arguments: &[String]) {
     let mut conn = DbConnection::establish(&arguments[0]).expect("a connection");
     let source = FileBasedMigrations::from_path(&arguments[1]).expect("a folder of migrations");
-    child::say(id(&mut conn));
-    child::go();
+    child::send_to_parent(id(&mut conn));
+    child::wait_for_parent();
     match conn.run_pending_migrations_locked(source, PATIENCE) {
-        Ok(ran) => child::say(format!("ran {}", version_strings(ran).join(" ")).trim_end()),
-        Err(MigrationError::Failed { version, .. }) => child::say(format!("failed at {version}")),
-        Err(error) => child::say(error),
+        Ok(ran) => child::send_to_parent(format!("ran {}", version_strings(ran).join(" ")).trim_end()),
+        Err(MigrationError::Failed { version, .. }) => child::send_to_parent(format!("failed at {version}")),
+        Err(error) => child::send_to_parent(error),
     }
 }
 
@@ -50,18 +51,18 @@ impl Process {
             &[&database.url, folder],
             &["--exact", "process::a_single_process_runs_every_migration", "--nocapture"],
         );
-        let connection_id = child.hear().parse().expect("its connection id");
+        let connection_id = child.receive().parse().expect("its connection id");
         Self { connection_id, child }
     }
 
     /// Lets the process start migrating.
-    pub fn go(&mut self) {
-        self.child.go();
+    pub fn proceed(&mut self) {
+        self.child.proceed();
     }
 
     /// Waits for the process to exit, and returns the outcome that it printed.
     pub fn outcome(mut self) -> String {
-        let outcome = self.child.hear();
+        let outcome = self.child.receive();
         assert!(self.child.wait().success());
         outcome
     }

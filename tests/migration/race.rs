@@ -5,7 +5,7 @@ use diesel_named_lock::migration::{self, MigrationExt};
 
 use tempfile::TempDir;
 
-use testkit::world::{SOON, assert_free, hold_elsewhere, holder, is_mysql, wait_until, wait_until_waiting};
+use testkit::common::{AMPLE_TIME, assert_free, hold_elsewhere, holder, is_mysql, wait_until, wait_until_waiting};
 
 use crate::{fixture::*, process::Process};
 
@@ -13,7 +13,7 @@ const PROCESSES: usize = 6;
 
 fn start_all(database: &Database, migrations: &TempDir) -> Vec<Process> {
     let mut processes: Vec<_> = (0..PROCESSES).map(|_| Process::start(database, migrations)).collect();
-    processes.iter_mut().for_each(Process::go);
+    processes.iter_mut().for_each(Process::proceed);
     processes
 }
 
@@ -72,7 +72,7 @@ fn if_a_process_is_killed_during_a_migration_the_others_fail_at_that_version() {
     drop(gate_holder);
     let mut conn = database.connect();
     conn.batch_execute("DROP TABLE half; DROP TABLE IF EXISTS two").unwrap();
-    let ran = conn.run_pending_migrations_locked(source(&migrations), SOON).unwrap();
+    let ran = conn.run_pending_migrations_locked(source(&migrations), AMPLE_TIME).unwrap();
     assert_eq!(version_strings(ran), ["2", "3"]);
 }
 
@@ -98,7 +98,7 @@ fn pending_migrations_are_determined_after_the_lock_is_acquired() {
     let (database, migrations) = (database(), three_tables());
     let elsewhere = hold_elsewhere(&lock_name(&database));
     let mut late = Process::start(&database, &migrations);
-    late.go();
+    late.proceed();
     wait_until_waiting(late.connection_id);
     // `migration::run_pending` only accepts the `Mysql` backend, so use a `MysqlConnection` whichever backend is being
     // tested.

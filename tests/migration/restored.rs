@@ -5,7 +5,7 @@ use diesel_named_lock::{
     NamedLockExt,
     migration::{MigrationError, MigrationExt},
 };
-use testkit::{backend::DbConnection, clusters::start, ignoring::*, interrupting::InterruptingProxy, world::*};
+use testkit::{backend::DbConnection, clusters::start, common::*, ignoring::*, interrupting::InterruptingProxy};
 
 use crate::fixture::*;
 
@@ -29,9 +29,11 @@ fn settings(conn: &mut DbConnection) -> String {
 fn a_pooled_connection_can_run_a_transaction_right_after_migrating() {
     let database = database();
     let mut conn = database.pool_of_one().get().unwrap();
-    conn.run_pending_migrations_locked(source(&three_tables()), SOON).unwrap();
-    conn.with_named_lock_transaction(fresh("seed"), SOON, |conn| conn.batch_execute("INSERT INTO one VALUES (1)"))
-        .unwrap();
+    conn.run_pending_migrations_locked(source(&three_tables()), AMPLE_TIME).unwrap();
+    conn.with_named_lock_transaction(unique_name("seed"), AMPLE_TIME, |conn| {
+        conn.batch_execute("INSERT INTO one VALUES (1)")
+    })
+    .unwrap();
     assert_eq!(number(&mut database.connect(), "SELECT COUNT(*) AS number FROM one"), Some(1));
 }
 
@@ -45,11 +47,11 @@ fn session_settings_are_restored_after_run_redo_and_revert() {
         let mut conn = database.connect();
         conn.batch_execute(own_settings).unwrap();
         let before = settings(&mut conn);
-        conn.run_pending_migrations_locked(source(&migrations), SOON).unwrap();
+        conn.run_pending_migrations_locked(source(&migrations), AMPLE_TIME).unwrap();
         assert_eq!(settings(&mut conn), before);
-        conn.redo_last_migration_locked(source(&migrations), SOON).unwrap();
+        conn.redo_last_migration_locked(source(&migrations), AMPLE_TIME).unwrap();
         assert_eq!(settings(&mut conn), before);
-        conn.revert_all_migrations_locked(source(&migrations), SOON).unwrap();
+        conn.revert_all_migrations_locked(source(&migrations), AMPLE_TIME).unwrap();
         assert_eq!(settings(&mut conn), before);
     }
 }
@@ -57,11 +59,11 @@ fn session_settings_are_restored_after_run_redo_and_revert() {
 #[test]
 fn locked_tables_are_unlocked_and_the_database_is_selected_again() {
     let (database, other) = (database(), database());
-    other.connect().run_pending_migrations_locked(source(&three_tables()), SOON).unwrap();
+    other.connect().run_pending_migrations_locked(source(&three_tables()), AMPLE_TIME).unwrap();
     let up = format!("USE {}; LOCK TABLES one WRITE, __diesel_schema_migrations WRITE", other.name);
     let mut conn = database.connect();
     let before = settings(&mut conn);
-    conn.run_pending_migrations_locked(source(&migrations(&[("4_locks", &up, "")])), SOON).unwrap();
+    conn.run_pending_migrations_locked(source(&migrations(&[("4_locks", &up, "")])), AMPLE_TIME).unwrap();
     other.connect().batch_execute("SET lock_wait_timeout = 1; INSERT INTO one VALUES (1)").unwrap();
     assert_eq!(settings(&mut conn), before);
 }
@@ -74,7 +76,7 @@ fn variables_that_change_automatically_do_not_fail_the_restore_on_another_server
     DbConnection::establish(server.url()).unwrap().batch_execute(account).unwrap();
     let mut conn = DbConnection::establish(&server.url().replacen("root", "app", 1)).unwrap();
     let up = "ALTER DATABASE CHARACTER SET ascii; CREATE TABLE t (id SERIAL); INSERT INTO t VALUES (NULL); DO RAND()";
-    conn.run_pending_migrations_locked(source(&migrations(&[("1_writes", up, "")])), SOON).unwrap();
+    conn.run_pending_migrations_locked(source(&migrations(&[("1_writes", up, "")])), AMPLE_TIME).unwrap();
     conn.transaction(|conn| conn.batch_execute("DELETE FROM t")).unwrap();
 }
 
@@ -86,7 +88,7 @@ fn a_pool_that_reuses_broken_connections_stays_usable_after_success_failure_or_a
         let pool = ignoring_pool(proxy.url());
         proxy.interrupt(interrupts, "SET SESSION foreign_key_checks");
         let migrations = migrations(&[("1_one", &format!("SET foreign_key_checks = 0; {last_statement}"), "")]);
-        match pool.get().unwrap().run_pending_migrations_locked(source(&migrations), SOON) {
+        match pool.get().unwrap().run_pending_migrations_locked(source(&migrations), AMPLE_TIME) {
             Err(MigrationError::Failed { .. }) => assert_eq!(last_statement, "NONSENSE"),
             ran => assert_eq!(version_strings(ran.unwrap()), ["1"]),
         }

@@ -3,7 +3,7 @@
 use diesel::connection::SimpleConnection;
 use diesel_named_lock::migration::{MigrationError, MigrationExt, Step};
 
-use testkit::world::*;
+use testkit::common::*;
 
 use crate::fixture::*;
 
@@ -11,8 +11,8 @@ use crate::fixture::*;
 fn the_last_migration_is_reverted_and_its_version_returned() {
     let (database, migrations) = (database(), three_tables());
     let mut conn = database.connect();
-    conn.run_pending_migrations_locked(source(&migrations), SOON).unwrap();
-    let version = conn.revert_last_migration_locked(source(&migrations), SOON).unwrap();
+    conn.run_pending_migrations_locked(source(&migrations), AMPLE_TIME).unwrap();
+    let version = conn.revert_last_migration_locked(source(&migrations), AMPLE_TIME).unwrap();
     assert_eq!(version.to_string(), "3");
     assert_eq!(applied(&database), ["2", "1"]);
     assert!(!database.has_table("three"));
@@ -23,21 +23,21 @@ fn the_last_migration_is_reverted_and_its_version_returned() {
 fn all_migrations_are_reverted_newest_first() {
     let (database, migrations) = (database(), three_tables());
     let mut conn = database.connect();
-    conn.run_pending_migrations_locked(source(&migrations), SOON).unwrap();
-    let versions = conn.revert_all_migrations_locked(source(&migrations), SOON).unwrap();
+    conn.run_pending_migrations_locked(source(&migrations), AMPLE_TIME).unwrap();
+    let versions = conn.revert_all_migrations_locked(source(&migrations), AMPLE_TIME).unwrap();
     assert_eq!(version_strings(versions), ["3", "2", "1"]);
     assert!(applied(&database).is_empty());
     assert_free(&lock_name(&database));
-    assert_eq!(conn.revert_all_migrations_locked(source(&migrations), SOON).unwrap(), []);
+    assert_eq!(conn.revert_all_migrations_locked(source(&migrations), AMPLE_TIME).unwrap(), []);
 }
 
 #[test]
 fn redo_reverts_the_last_migration_and_runs_it_again() {
     let (database, migrations) = (database(), three_tables());
     let mut conn = database.connect();
-    conn.run_pending_migrations_locked(source(&migrations), SOON).unwrap();
+    conn.run_pending_migrations_locked(source(&migrations), AMPLE_TIME).unwrap();
     conn.batch_execute("INSERT INTO three VALUES (1)").unwrap();
-    let version = conn.redo_last_migration_locked(source(&migrations), SOON).unwrap();
+    let version = conn.redo_last_migration_locked(source(&migrations), AMPLE_TIME).unwrap();
     assert_eq!(version.to_string(), "3");
     assert_eq!(applied(&database), ["3", "2", "1"]);
     assert_eq!(number(&mut conn, "SELECT COUNT(*) AS number FROM three"), Some(0), "it is a new table");
@@ -48,9 +48,9 @@ fn redo_reverts_the_last_migration_and_runs_it_again() {
 fn a_failed_revert_is_reported_with_its_version_and_the_reverted_versions() {
     let (database, migrations) = (database(), three_tables());
     let mut conn = database.connect();
-    conn.run_pending_migrations_locked(source(&migrations), SOON).unwrap();
+    conn.run_pending_migrations_locked(source(&migrations), AMPLE_TIME).unwrap();
     conn.batch_execute("DROP TABLE one").unwrap();
-    match conn.revert_all_migrations_locked(source(&migrations), SOON) {
+    match conn.revert_all_migrations_locked(source(&migrations), AMPLE_TIME) {
         Err(MigrationError::Failed { step: Step::Revert, version, done, .. }) => {
             assert_eq!((version.to_string().as_str(), version_strings(done)), ("1", version_strings(["3", "2"])));
         }
@@ -64,8 +64,8 @@ fn a_redo_that_fails_to_run_again_reports_the_completed_revert() {
     let database = database();
     let migrations = migrations(&[("1_one", "CREATE TABLE one (id INT)", "SELECT 1")]);
     let mut conn = database.connect();
-    conn.run_pending_migrations_locked(source(&migrations), SOON).unwrap();
-    match conn.redo_last_migration_locked(source(&migrations), SOON) {
+    conn.run_pending_migrations_locked(source(&migrations), AMPLE_TIME).unwrap();
+    match conn.redo_last_migration_locked(source(&migrations), AMPLE_TIME) {
         Err(MigrationError::Failed { step: Step::Run, version, done, .. }) => {
             assert_eq!((version.to_string().as_str(), version_strings(done)), ("1", version_strings(["1"])));
         }
@@ -78,12 +78,12 @@ fn a_redo_that_fails_to_run_again_reports_the_completed_revert() {
 fn nothing_is_reverted_if_an_applied_version_is_missing_from_the_source() {
     let (database, migrations) = (database(), three_tables());
     let mut conn = database.connect();
-    conn.run_pending_migrations_locked(source(&migrations), SOON).unwrap();
+    conn.run_pending_migrations_locked(source(&migrations), AMPLE_TIME).unwrap();
     std::fs::remove_dir_all(migrations.path().join("1_one")).unwrap();
-    let error = conn.revert_all_migrations_locked(source(&migrations), SOON).unwrap_err();
+    let error = conn.revert_all_migrations_locked(source(&migrations), AMPLE_TIME).unwrap_err();
     assert!(matches!(error, MigrationError::Unplanned { .. }), "{error:?}");
     std::fs::remove_dir_all(migrations.path().join("3_three")).unwrap();
-    let error = conn.revert_last_migration_locked(source(&migrations), SOON).unwrap_err();
+    let error = conn.revert_last_migration_locked(source(&migrations), AMPLE_TIME).unwrap_err();
     assert!(matches!(error, MigrationError::Unplanned { .. }), "{error:?}");
     assert_eq!(applied(&database), ["3", "2", "1"]);
 }
@@ -93,8 +93,8 @@ fn revert_last_and_redo_fail_if_no_migration_is_applied() {
     let (database, migrations) = (database(), three_tables());
     let mut conn = database.connect();
     for outcome in [
-        conn.revert_last_migration_locked(source(&migrations), SOON),
-        conn.redo_last_migration_locked(source(&migrations), SOON),
+        conn.revert_last_migration_locked(source(&migrations), AMPLE_TIME),
+        conn.redo_last_migration_locked(source(&migrations), AMPLE_TIME),
     ] {
         assert!(matches!(outcome, Err(MigrationError::Unplanned { .. })), "{outcome:?}");
     }

@@ -23,8 +23,8 @@ use diesel_named_lock::{
 };
 use testkit::{
     backend::{Db, DbConnection},
+    common::*,
     interrupting::InterruptingProxy,
-    world::*,
 };
 
 use crate::fixture::*;
@@ -75,7 +75,7 @@ fn a_batch_interrupted_by_kill_query_returns_and_frees_the_lock() {
 /// Runs a migration that consists of one long batch, and sends `KILL QUERY` once its inserts have run for `after`.
 /// Returns the migration's result and how long it took.
 fn interrupt_batch(after: Duration) -> (Result<Vec<String>, MigrationError>, Duration) {
-    let (database, gate, end) = (database(), fresh("gate"), fresh("end"));
+    let (database, gate, end) = (database(), unique_name("gate"), unique_name("end"));
     let mut gate_holder = hold_elsewhere(&gate);
     assert_eq!(get_lock(&mut gate_holder.conn, &end, 0), Some(1));
     let inserts = "INSERT INTO short VALUES (1);\n".repeat(60);
@@ -95,7 +95,7 @@ fn interrupt_batch(after: Duration) -> (Result<Vec<String>, MigrationError>, Dur
         release_lock(&mut gate_holder.conn, &end);
     });
     let start = Instant::now();
-    let outcome = conn.run_pending_migrations_locked(source(&migrations), SOON);
+    let outcome = conn.run_pending_migrations_locked(source(&migrations), AMPLE_TIME);
     let took = start.elapsed();
     if took >= SHORT_IDLE_LIMIT {
         // The server has closed the connection, and its session may live on for a moment.
@@ -125,7 +125,7 @@ fn wait_timeout_is_shortened_during_migrations_and_restored_afterwards() {
     let mut conn = database.connect();
     let timeout = |conn: &mut DbConnection| number(conn, "SELECT CAST(@@wait_timeout AS SIGNED) AS number");
     let before = timeout(&mut conn);
-    conn.run_pending_migrations_locked(source(&migrations), SOON).unwrap();
+    conn.run_pending_migrations_locked(source(&migrations), AMPLE_TIME).unwrap();
     let bound = number(&mut conn, "SELECT CAST(seconds AS SIGNED) AS number FROM bound");
     assert_eq!(bound, Some(migration::IDLE_LIMIT.as_secs() as i64));
     assert_eq!(timeout(&mut conn), before);
@@ -139,24 +139,25 @@ fn the_pool_keeps_a_connection_on_which_migrations_ran_or_were_reverted() {
     let pool = database.pool_of_one();
     let migrations = migrations(&[("1_one", LEAVES_AUTOCOMMIT_OFF, "SET autocommit = 0; DROP TABLE t")]);
     let first = id(&mut pool.get().unwrap());
-    pool.get().unwrap().run_pending_migrations_locked(source(&migrations), SOON).unwrap();
+    pool.get().unwrap().run_pending_migrations_locked(source(&migrations), AMPLE_TIME).unwrap();
     let second = id(&mut pool.get().unwrap());
     pool.get().unwrap().batch_execute("INSERT INTO t VALUES (1)").unwrap();
     assert_eq!(number(&mut database.connect(), "SELECT COUNT(*) AS number FROM t"), Some(1));
-    pool.get().unwrap().redo_last_migration_locked(source(&migrations), SOON).unwrap();
+    pool.get().unwrap().redo_last_migration_locked(source(&migrations), AMPLE_TIME).unwrap();
     let third = id(&mut pool.get().unwrap());
-    pool.get().unwrap().revert_last_migration_locked(source(&migrations), SOON).unwrap();
+    pool.get().unwrap().revert_last_migration_locked(source(&migrations), AMPLE_TIME).unwrap();
     let fourth = id(&mut pool.get().unwrap());
     assert_eq!([second, third, fourth], [first; 3]);
 }
 
 #[test]
 fn migrations_inside_another_section_succeed_and_keep_the_connection() {
-    let (database, migrations, name) = (database(), three_tables(), fresh("around"));
+    let (database, migrations, name) = (database(), three_tables(), unique_name("around"));
     let pool = database.pool_of_one();
     let mut conn = pool.get().unwrap();
     let before = id(&mut conn);
-    let ran = conn.with_named_lock(&name, SOON, |conn| conn.run_pending_migrations_locked(source(&migrations), SOON));
+    let ran = conn
+        .with_named_lock(&name, AMPLE_TIME, |conn| conn.run_pending_migrations_locked(source(&migrations), AMPLE_TIME));
     assert_eq!(version_strings(ran.unwrap()).len(), 3);
     drop(conn);
     assert_eq!(id(&mut pool.get().unwrap()), before);
@@ -165,11 +166,11 @@ fn migrations_inside_another_section_succeed_and_keep_the_connection() {
 #[test]
 fn the_pool_keeps_a_connection_on_which_there_was_nothing_to_run() {
     let (database, migrations) = (database(), three_tables());
-    database.connect().run_pending_migrations_locked(source(&migrations), SOON).unwrap();
+    database.connect().run_pending_migrations_locked(source(&migrations), AMPLE_TIME).unwrap();
     let pool = database.pool_of_one();
     let first = id(&mut pool.get().unwrap());
     assert_eq!(
-        version_strings(pool.get().unwrap().run_pending_migrations_locked(source(&migrations), SOON).unwrap()),
+        version_strings(pool.get().unwrap().run_pending_migrations_locked(source(&migrations), AMPLE_TIME).unwrap()),
         [""; 0]
     );
     assert_eq!(id(&mut pool.get().unwrap()), first);
@@ -226,7 +227,7 @@ fn the_pool_closes_a_connection_on_which_a_migration_failed_or_panicked() {
     database.connect().batch_execute("CREATE TABLE written (id INT)").unwrap();
     let failing = migrations(&[("1_fails", "LOCK TABLES written WRITE; USE mysql; NONSENSE", "")]);
     let first = id(&mut pool.get().unwrap());
-    let failed = pool.get().unwrap().run_pending_migrations_locked(source(&failing), SOON);
+    let failed = pool.get().unwrap().run_pending_migrations_locked(source(&failing), AMPLE_TIME);
     assert!(matches!(failed, Err(MigrationError::Failed { .. })), "{failed:?}");
     let mut other = database.connect();
     other.batch_execute("SET SESSION lock_wait_timeout = 20; INSERT INTO written VALUES (1)").unwrap();
@@ -235,7 +236,8 @@ fn the_pool_closes_a_connection_on_which_a_migration_failed_or_panicked() {
 
     let panicked = catch_unwind(AssertUnwindSafe(|| {
         let mut conn = pool.get().unwrap();
-        let panicked = catch_unwind(AssertUnwindSafe(|| conn.run_pending_migrations_locked(PanickingMigration, SOON)));
+        let panicked =
+            catch_unwind(AssertUnwindSafe(|| conn.run_pending_migrations_locked(PanickingMigration, AMPLE_TIME)));
         assert!(panicked.is_err());
         // Return the connection after the panic was caught. During a panic, r2d2 would discard the connection anyway.
         drop(conn);
@@ -251,8 +253,8 @@ fn migrations_in_a_destructor_during_a_panic_leave_the_connection_usable() {
     let (database, migrations) = (database(), three_tables());
     let mut conn = database.connect();
     let session = id(&mut conn);
-    conn.run_pending_migrations_locked(source(&migrations), SOON).unwrap();
-    let reverted = during_a_panic(|| conn.revert_all_migrations_locked(source(&migrations), SOON));
+    conn.run_pending_migrations_locked(source(&migrations), AMPLE_TIME).unwrap();
+    let reverted = during_a_panic(|| conn.revert_all_migrations_locked(source(&migrations), AMPLE_TIME));
     assert_eq!(version_strings(reverted.unwrap()), ["3", "2", "1"]);
     assert_eq!(id(&mut conn), session);
     assert!(!is_marked_as_broken(&mut conn));
@@ -266,13 +268,13 @@ fn is_marked_as_broken(conn: &mut DbConnection) -> bool {
 fn a_plain_connection_is_marked_as_broken_only_after_a_migration_fails() {
     let database = database();
     let mut conn = database.connect();
-    conn.run_pending_migrations_locked(source(&three_tables()), SOON).unwrap();
+    conn.run_pending_migrations_locked(source(&three_tables()), AMPLE_TIME).unwrap();
     assert!(!is_marked_as_broken(&mut conn));
-    conn.revert_last_migration_locked(source(&three_tables()), SOON).unwrap();
-    let unplanned = conn.revert_last_migration_locked(source(&migrations(&[])), SOON);
+    conn.revert_last_migration_locked(source(&three_tables()), AMPLE_TIME).unwrap();
+    let unplanned = conn.revert_last_migration_locked(source(&migrations(&[])), AMPLE_TIME);
     assert!(matches!(unplanned, Err(MigrationError::Unplanned { .. })), "{unplanned:?}");
     assert!(!is_marked_as_broken(&mut conn));
-    let failed = conn.run_pending_migrations_locked(source(&migrations(&[("4_four", "NONSENSE", "")])), SOON);
+    let failed = conn.run_pending_migrations_locked(source(&migrations(&[("4_four", "NONSENSE", "")])), AMPLE_TIME);
     assert!(matches!(failed, Err(MigrationError::Failed { .. })), "{failed:?}");
     assert!(is_marked_as_broken(&mut conn));
 }
@@ -290,7 +292,7 @@ fn migrations_outside_of_transactions_are_recorded_without_autocommit() {
     }
     let mut conn = database.connect();
     conn.batch_execute("SET autocommit = 0").unwrap();
-    let failed = conn.run_pending_migrations_locked(source(&folder), SOON);
+    let failed = conn.run_pending_migrations_locked(source(&folder), AMPLE_TIME);
     assert!(matches!(&failed, Err(MigrationError::Failed { done, .. }) if done.len() == 2), "{failed:?}");
     drop(conn);
     assert_eq!(applied(&database), ["2", "1"]);
@@ -299,7 +301,7 @@ fn migrations_outside_of_transactions_are_recorded_without_autocommit() {
 
     let mut conn = database.connect();
     conn.batch_execute("SET autocommit = 0").unwrap();
-    conn.revert_last_migration_locked(source(&folder), SOON).unwrap();
+    conn.revert_last_migration_locked(source(&folder), AMPLE_TIME).unwrap();
     drop(conn);
     assert_eq!(applied(&database), ["1"]);
 }
@@ -313,7 +315,7 @@ fn migrations_run_although_the_crates_statements_are_interrupted_repeatedly() {
         let proxy = InterruptingProxy::to(&database.tcp_url());
         let mut conn = DbConnection::establish(proxy.url()).unwrap();
         proxy.interrupt(times, statement);
-        let ran = conn.run_pending_migrations_locked(source(&migrations), SOON);
+        let ran = conn.run_pending_migrations_locked(source(&migrations), AMPLE_TIME);
         let ran = ran.unwrap_or_else(|error| panic!("{statement} interrupted {times} times: {error}"));
         assert_eq!((version_strings(ran).len(), proxy.interrupted()), (3, times), "{statement}");
     }

@@ -4,7 +4,7 @@ use diesel::migration::{self, Migration, MigrationSource};
 use diesel_migrations::{FileBasedMigrations, MigrationHarness};
 use diesel_named_lock::migration::{MIGRATIONS, MigrationError, MigrationExt};
 
-use testkit::{backend::Db, world::*};
+use testkit::{backend::Db, common::*};
 
 use crate::fixture::*;
 
@@ -27,13 +27,13 @@ fn the_crates_migrations_run_beside_those_of_an_application() {
     let (database, theirs) = (database(), three_tables());
     let mut conn = database.connect();
     for _ in 0..2 {
-        conn.run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();
-        conn.run_pending_migrations_locked(source(&theirs), SOON).unwrap();
+        conn.run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap();
+        conn.run_pending_migrations_locked(source(&theirs), AMPLE_TIME).unwrap();
         assert_eq!(applied(&database).len(), crate_migrations().len() + 3);
     }
     assert!(database.has_table("named_lock_fences") && database.has_table("three"));
 
-    let error = conn.revert_all_migrations_locked(MIGRATIONS, SOON).unwrap_err();
+    let error = conn.revert_all_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap_err();
     assert!(matches!(error, MigrationError::Unplanned { .. }), "{error:?}");
     assert!(database.has_table("named_lock_fences"));
 }
@@ -42,9 +42,9 @@ fn the_crates_migrations_run_beside_those_of_an_application() {
 fn a_source_that_combines_both_sets_is_run_and_reverted() {
     let (database, theirs) = (database(), three_tables());
     let mut conn = database.connect();
-    let ran = conn.run_pending_migrations_locked(CombinedSource(source(&theirs)), SOON).unwrap();
+    let ran = conn.run_pending_migrations_locked(CombinedSource(source(&theirs)), AMPLE_TIME).unwrap();
     assert_eq!(ran.len(), crate_migrations().len() + 3);
-    let reverted = conn.revert_all_migrations_locked(CombinedSource(source(&theirs)), SOON).unwrap();
+    let reverted = conn.revert_all_migrations_locked(CombinedSource(source(&theirs)), AMPLE_TIME).unwrap();
     assert_eq!(reverted.len(), ran.len());
     assert!(!database.has_table("named_lock_fences") && !database.has_table("one"));
 }
@@ -58,11 +58,11 @@ fn an_application_can_redo_and_revert_its_last_migration_with_only_its_own_set()
         let (database, theirs) = (database(), migrations());
         let mut conn = database.connect();
         if is_first {
-            conn.run_pending_migrations_locked(source(&theirs), SOON).unwrap();
+            conn.run_pending_migrations_locked(source(&theirs), AMPLE_TIME).unwrap();
         }
-        conn.run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();
-        conn.run_pending_migrations_locked(source(&theirs), SOON).unwrap();
-        conn.redo_last_migration_locked(source(&theirs), SOON).unwrap();
+        conn.run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap();
+        conn.run_pending_migrations_locked(source(&theirs), AMPLE_TIME).unwrap();
+        conn.redo_last_migration_locked(source(&theirs), AMPLE_TIME).unwrap();
         let reverted = conn.revert_last_migration(source(&theirs)).unwrap();
         assert_eq!(reverted.to_string(), "20261101090000");
         assert!(!database.has_table("one") && database.has_table("named_lock_fences"));

@@ -6,7 +6,7 @@ use std::thread;
 use diesel::{connection::SimpleConnection, prelude::*};
 use diesel_named_lock::migration::{MigrationError, MigrationExt};
 use tempfile::TempDir;
-use testkit::{backend::DbConnection, proxy::Proxy, world::*};
+use testkit::{backend::DbConnection, common::*, proxy::Proxy};
 
 use crate::fixture::*;
 
@@ -27,14 +27,14 @@ fn migrate_through_stall(
     wait_timeout: &str,
     stall: impl FnOnce(u64),
 ) -> Result<Vec<String>, MigrationError> {
-    let (proxy, gate) = (Proxy::to(server()), fresh("gate"));
+    let (proxy, gate) = (Proxy::to(server()), unique_name("gate"));
     let mut gate_holder = hold_elsewhere(&gate);
     let migrations = multiplying_migrations(&format!("SET wait_timeout = {wait_timeout}; DO GET_LOCK('{gate}', 60)"));
     let mut conn = DbConnection::establish(proxy.url()).unwrap();
     conn.batch_execute(&format!("USE {}", database.name)).unwrap();
     let session = id(&mut conn);
     let migrating =
-        thread::spawn(move || conn.run_pending_migrations_locked(source(&migrations), SOON).map(version_strings));
+        thread::spawn(move || conn.run_pending_migrations_locked(source(&migrations), AMPLE_TIME).map(version_strings));
     wait_until_waiting(session);
     proxy.partition();
     release_lock(&mut gate_holder.conn, &gate);
@@ -47,7 +47,7 @@ fn migrate_through_stall(
 #[track_caller]
 fn assert_next_start_runs_nothing(database: &Database) {
     let mut conn = database.connect();
-    let ran = conn.run_pending_migrations_locked(source(&multiplying_migrations("DO 0")), SOON).unwrap();
+    let ran = conn.run_pending_migrations_locked(source(&multiplying_migrations("DO 0")), AMPLE_TIME).unwrap();
     assert_eq!((ran.len(), number(&mut conn, "SELECT n AS number FROM users")), (0, Some(500)));
 }
 

@@ -7,7 +7,7 @@ use diesel_named_lock::{
     NamedLockError,
     migration::{MIGRATIONS, MigrationError, MigrationExt},
 };
-use testkit::{backend::Db, formats::*, world::*};
+use testkit::{backend::Db, common::*, formats::*};
 
 use crate::fixture::*;
 #[cfg(feature = "async")]
@@ -16,8 +16,8 @@ use crate::nonblocking::wrapper;
 fn run_both(conn: &mut impl MigrationExt<Db>, is_crate_first: bool) {
     for is_crate in [is_crate_first, !is_crate_first] {
         let ran = match is_crate {
-            true => conn.run_pending_migrations_locked(MIGRATIONS, SOON),
-            false => conn.run_pending_migrations_locked(source(&three_tables()), SOON),
+            true => conn.run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME),
+            false => conn.run_pending_migrations_locked(source(&three_tables()), AMPLE_TIME),
         };
         assert_eq!(ran.unwrap().len(), if is_crate { 4 } else { 3 });
     }
@@ -50,10 +50,10 @@ fn an_upgrade_that_times_out_on_an_async_wrapper_is_not_recorded() {
     let database = database_of(FIRST_RELEASE);
     let mut old = database.connect();
     old.batch_execute("BEGIN; UPDATE named_lock_fences SET token = token").unwrap();
-    let outcome = wrapper(&database.tcp_url()).run_pending_migrations_locked(MIGRATIONS, SOON);
+    let outcome = wrapper(&database.tcp_url()).run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME);
     assert!(matches!(outcome, Err(MigrationError::Failed { .. })), "{outcome:?}");
     old.batch_execute("COMMIT").unwrap();
-    assert_eq!(wrapper(&database.tcp_url()).run_pending_migrations_locked(MIGRATIONS, SOON).unwrap().len(), 2);
+    assert_eq!(wrapper(&database.tcp_url()).run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap().len(), 2);
 }
 
 #[test]
@@ -61,7 +61,7 @@ fn the_migrations_of_the_crate_leave_a_pooled_connection_as_it_was() {
     let database = database_of(FIRST_RELEASE);
     let mut conn = database.pool_of_one().get().unwrap();
     conn.batch_execute("SET lock_wait_timeout = 77").unwrap();
-    conn.run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();
+    conn.run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap();
     let timeout = "SELECT CAST(@@lock_wait_timeout AS SIGNED) AS number";
     assert_eq!(conn.transaction(|conn| QueryResult::Ok(number(conn, timeout))), Ok(Some(77)));
 }
@@ -70,18 +70,18 @@ fn the_migrations_of_the_crate_leave_a_pooled_connection_as_it_was() {
 fn a_connection_refuses_further_migrations_after_one_has_failed() {
     let database = database();
     let mut conn = database.pool_of_one().get().unwrap();
-    conn.run_pending_migrations_locked(source(&three_tables()), SOON).unwrap();
-    let failed = conn.run_pending_migrations_locked(source(&migrations(&[("4_four", "NONSENSE", "")])), SOON);
+    conn.run_pending_migrations_locked(source(&three_tables()), AMPLE_TIME).unwrap();
+    let failed = conn.run_pending_migrations_locked(source(&migrations(&[("4_four", "NONSENSE", "")])), AMPLE_TIME);
     assert!(matches!(failed, Err(MigrationError::Failed { .. })), "{failed:?}");
     assert!(failed.unwrap_err().to_string().contains("try again on a new connection"));
-    let refused = conn.run_pending_migrations_locked(MIGRATIONS, SOON);
+    let refused = conn.run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME);
     assert!(matches!(refused, Err(MigrationError::Lock(NamedLockError::Broken { .. }))), "{refused:?}");
 }
 
 #[test]
 fn a_process_with_nothing_pending_does_not_wait_for_the_migration_of_another() {
     let (database, theirs) = (database(), three_tables());
-    database.connect().run_pending_migrations_locked(source(&theirs), SOON).unwrap();
+    database.connect().run_pending_migrations_locked(source(&theirs), AMPLE_TIME).unwrap();
     let _migrating = hold_elsewhere(&lock_name(&database));
     let mut conn = database.connect();
     assert_eq!(conn.run_pending_migrations_locked(source(&theirs), Duration::ZERO).unwrap(), []);
@@ -93,10 +93,10 @@ fn a_process_with_nothing_pending_does_not_wait_for_the_migration_of_another() {
 fn a_process_with_nothing_pending_is_refused_inside_a_transaction_and_does_not_commit_it() {
     let (database, ours) = (database(), three_tables());
     let mut conn = database.connect();
-    conn.run_pending_migrations_locked(source(&ours), SOON).unwrap();
+    conn.run_pending_migrations_locked(source(&ours), AMPLE_TIME).unwrap();
     begin(&mut conn).unwrap();
     conn.batch_execute("INSERT INTO one VALUES (1)").unwrap();
-    let refused = conn.run_pending_migrations_locked(source(&ours), SOON);
+    let refused = conn.run_pending_migrations_locked(source(&ours), AMPLE_TIME);
     assert!(matches!(refused, Err(MigrationError::Lock(NamedLockError::OpenTransaction { .. }))), "{refused:?}");
     assert_eq!(number(&mut database.connect(), "SELECT COUNT(*) AS number FROM one"), Some(0));
 }

@@ -14,8 +14,8 @@ use diesel_named_lock::{
 };
 use testkit::{
     backend::{Db, DbConnection},
+    common::*,
     interrupting::InterruptingProxy,
-    world::*,
 };
 
 use crate::fixture::*;
@@ -28,16 +28,16 @@ fn migrations_jobs_and_tokens_use_the_current_database() {
 }
 
 fn serve_three_tenants(conn: &mut impl MigrationExt<Db>) {
-    let (tenants, name) = ([(); 3].map(|()| database()), fresh("tenants"));
+    let (tenants, name) = ([(); 3].map(|()| database()), unique_name("tenants"));
     for round in 1..=2 {
         for tenant in &tenants {
             conn.batch_execute(&format!("USE {}", tenant.name)).unwrap();
-            conn.run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();
+            conn.run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap();
             assert_eq!(applied(tenant).len(), 4);
             assert_eq!(read_ledger(conn).unwrap().is_empty(), round == 1);
             let job = SingletonJob::new(&name).unwrap().once_for(round);
             assert_eq!(job.run(conn, |_| Ok::<_, JobError>(())).unwrap(), JobOutcome::Ran(()));
-            let token = conn.with_named_lock(&name, SOON, |conn| {
+            let token = conn.with_named_lock(&name, AMPLE_TIME, |conn| {
                 let token = fence::next_token(conn, &name)?;
                 conn.transaction(|conn| fence::check(conn, &name, token))?;
                 Ok::<_, FenceError>(token.get())
@@ -63,7 +63,7 @@ fn a_failed_statement_does_not_change_whether_the_statement_cache_is_enabled() {
             let mut conn = DbConnection::establish(proxy.url()).unwrap();
             conn.set_prepared_statement_cache_size(size);
             proxy.interrupt(1, statement);
-            let _ = conn.with_named_lock(fresh("cache"), SOON, |_| Ok::<_, NamedLockError>(()));
+            let _ = conn.with_named_lock(unique_name("cache"), AMPLE_TIME, |_| Ok::<_, NamedLockError>(()));
             assert_eq!(proxy.interrupted(), 1);
             let counts = tenants.each_ref().map(|tenant| {
                 conn.batch_execute(&format!("USE {}", tenant.name)).unwrap();

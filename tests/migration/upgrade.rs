@@ -13,8 +13,8 @@ use diesel_named_lock::{
 };
 use testkit::{
     backend::{Db, DbConnection},
+    common::*,
     formats::*,
-    world::*,
 };
 
 use crate::fixture::*;
@@ -29,7 +29,7 @@ fn checked_token(database: &Database) -> Result<u64, FenceError> {
 }
 
 fn upgrade(database: &Database) {
-    database.connect().run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();
+    database.connect().run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap();
 }
 
 fn upgrade_by_copied_folders(database: &Database) {
@@ -106,7 +106,7 @@ fn an_upgrade_blocked_by_a_long_transaction_times_out_and_can_be_repeated() {
         let database = database_of(FIRST_RELEASE);
         let (mut old, mut new) = (database.connect(), database.connect());
         old.batch_execute(&format!("BEGIN; SELECT * FROM {table} FOR UPDATE")).unwrap();
-        let upgrading = thread::spawn(move || new.run_pending_migrations_locked(MIGRATIONS, SOON));
+        let upgrading = thread::spawn(move || new.run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME));
         wait_until("the upgrade to give up", || upgrading.is_finished());
         let error = upgrading.join().unwrap().unwrap_err().to_string();
         assert!(error.contains("keep the tables") && !error.contains("undo"), "{error}");
@@ -120,7 +120,7 @@ fn an_upgrade_blocked_by_a_long_transaction_times_out_and_can_be_repeated() {
 fn if_a_copy_of_the_crates_old_sql_fails_the_error_advises_keeping_the_tables() {
     let database = database_of(FIRST_RELEASE);
     let copy = migrations(&[("1_locks", "CREATE TABLE named_lock_fences (name INT)", "")]);
-    let error = database.connect().run_pending_migrations_locked(source(&copy), SOON).unwrap_err().to_string();
+    let error = database.connect().run_pending_migrations_locked(source(&copy), AMPLE_TIME).unwrap_err().to_string();
     assert!(error.contains("keep the tables") && !error.contains("undo"), "{error}");
 }
 
@@ -132,12 +132,12 @@ fn everything_is_reverted_with_or_without_an_upgrade() {
             if is_upgraded {
                 upgrade(&database);
             }
-            database.connect().revert_all_migrations_locked(MIGRATIONS, SOON).unwrap();
+            database.connect().revert_all_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap();
             assert_eq!(applied(&database), [""; 0]);
             assert!(!database.has_table("named_lock_fences") && !database.has_table("named_lock_ledger"));
         }
         let database = database_of(release);
-        database.connect().revert_all_migrations_locked(migrations_of(release), SOON).unwrap();
+        database.connect().revert_all_migrations_locked(migrations_of(release), AMPLE_TIME).unwrap();
         assert_eq!(applied(&database), [""; 0]);
     }
 }
@@ -146,8 +146,8 @@ fn everything_is_reverted_with_or_without_an_upgrade() {
 fn the_versions_of_the_first_release_do_not_hide_the_last_migration_of_an_application() {
     let (database, theirs) = (database_of(FIRST_RELEASE), migrations(&[("2026-01-01-000000_one", "DO 1", "DO 1")]));
     let mut conn = database.connect();
-    conn.run_pending_migrations_locked(source(&theirs), SOON).unwrap();
-    assert_eq!(conn.revert_last_migration_locked(source(&theirs), SOON).unwrap().to_string(), "20260101000000");
+    conn.run_pending_migrations_locked(source(&theirs), AMPLE_TIME).unwrap();
+    assert_eq!(conn.revert_last_migration_locked(source(&theirs), AMPLE_TIME).unwrap().to_string(), "20260101000000");
     assert_eq!(stored_rows(&database).len(), 5);
 }
 

@@ -9,9 +9,9 @@ use diesel_named_lock::{
     nonblocking::{self, NamedLock},
 };
 use testkit::{
+    common::{AMPLE_TIME, holder, unique_name},
     database::database,
     nonblocking::connect,
-    world::{SOON, fresh, holder},
 };
 
 #[tokio::test]
@@ -19,7 +19,7 @@ async fn an_async_session_with_any_character_set_shares_locks_tokens_and_jobs_wi
     const TEXT: &str = "zäh ソ能表";
     let database = database();
     let mut blocking = database.connect();
-    blocking.run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();
+    blocking.run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap();
     for charset in [
         "NAMES utf8mb4",
         "NAMES latin1",
@@ -31,10 +31,10 @@ async fn an_async_session_with_any_character_set_shares_locks_tokens_and_jobs_wi
         "character_set_connection = latin1",
         "character_set_connection = ucs2",
     ] {
-        let (name, mut conn) = (fresh(TEXT), connect().await);
+        let (name, mut conn) = (unique_name(TEXT), connect().await);
         conn.batch_execute(&format!("USE {}; SET {charset}", database.name)).await.unwrap();
 
-        let first = blocking.with_named_lock(&name, SOON, |conn| fence::next_token(conn, &name)).unwrap();
+        let first = blocking.with_named_lock(&name, AMPLE_TIME, |conn| fence::next_token(conn, &name)).unwrap();
         let mut guard = NamedLock::new(&name).unwrap().acquire(conn).await.unwrap();
         assert_eq!(holder(&name), Some(guard.connection_id().get()), "{charset}");
         let token = nonblocking::fence::next_token(&mut *guard, &name).await.unwrap();

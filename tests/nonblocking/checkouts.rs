@@ -15,9 +15,9 @@ use diesel_named_lock::{
 };
 use testkit::{
     backend::{AsyncDbConnection, Db},
+    common::{assert_free, is_alive, kill, unique_name, wait_until},
     hooks::before_statement,
-    nonblocking::{LONG, connect, id, polling::polled},
-    world::{assert_free, fresh, is_alive, kill, wait_until},
+    nonblocking::{LONG, connect, id, polling::poll_at_most},
 };
 use tokio::task::yield_now;
 
@@ -62,7 +62,7 @@ async fn checkouts(locks: &NamedLockPool<CountingPool, Db>) -> usize {
 async fn a_section_replaces_at_most_as_many_stale_connections_as_the_pool_size() {
     for stale in [0, SIZE, usize::MAX] {
         let locks = locks_with_stale(stale);
-        let outcome = locks.with_named_lock(fresh("stale"), LONG, async |_| Ok::<_, NamedLockError>(())).await;
+        let outcome = locks.with_named_lock(unique_name("stale"), LONG, async |_| Ok::<_, NamedLockError>(())).await;
         match outcome {
             Err(NamedLockError::Broken { .. }) if stale > SIZE => {}
             outcome => outcome.unwrap(),
@@ -75,11 +75,11 @@ async fn a_section_replaces_at_most_as_many_stale_connections_as_the_pool_size()
 /// checkout, and could hit the next section that uses the session.
 #[tokio::test]
 async fn a_lock_is_released_without_a_second_checkout_if_the_next_task_is_dropped_during_the_hand_off() {
-    let (name, locks) = (fresh("unclaimed"), locks_with_stale(0));
+    let (name, locks) = (unique_name("unclaimed"), locks_with_stale(0));
     let lock = NamedLock::new(&*name).unwrap().timeout(LONG);
     let (mut guard, next_locks) = (locks.acquire(&lock).await.unwrap(), locks.clone());
     let mut next = Box::pin(async move { next_locks.acquire(&lock).await });
-    assert!(polled(1, &mut next).await.is_none(), "it is in line");
+    assert!(poll_at_most(1, &mut next).await.is_none(), "it is in line");
     guard.set_instrumentation(before_statement(1, "", || drop(next)));
     guard.release().await.unwrap();
     assert_free(&name);

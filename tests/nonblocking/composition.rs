@@ -9,12 +9,12 @@ use diesel_named_lock::nonblocking::{
 };
 use testkit::{
     backend::{AsyncDbConnection, Db},
+    common::{AMPLE_TIME, unique_name},
     nonblocking::*,
-    world::{SOON, fresh},
 };
 
 fn lock() -> NamedLock {
-    NamedLock::new(fresh("nested")).unwrap()
+    NamedLock::new(unique_name("nested")).unwrap()
 }
 
 /// Defines a test that nests `$section` eight levels deep. The test checks that the stack doesn't overflow, and that
@@ -52,23 +52,23 @@ macro_rules! nesting_test {
 }
 
 nesting_test!(eight_with_named_lock_calls_can_be_nested, |conn, locks, work| conn.with_named_lock(
-    fresh("nested"),
-    SOON,
+    unique_name("nested"),
+    AMPLE_TIME,
     work
 ));
 nesting_test!(eight_run_calls_can_be_nested, |conn, locks, work| lock().run(conn, work));
-nesting_test!(eight_permit_sections_can_be_nested, |conn, locks, work| Permits::new(fresh("nested"), 2)?
+nesting_test!(eight_permit_sections_can_be_nested, |conn, locks, work| Permits::new(unique_name("nested"), 2)?
     .permit()
     .try_run(conn, work));
-nesting_test!(eight_jobs_can_be_nested, |conn, locks, work| SingletonJob::new(fresh("nested"))?.run(conn, work));
+nesting_test!(eight_jobs_can_be_nested, |conn, locks, work| SingletonJob::new(unique_name("nested"))?.run(conn, work));
 nesting_test!(eight_pool_sections_can_be_nested, |_conn, locks, work| locks
     .run(&lock(), async |conn| work(conn).await));
 
 async fn generic<C: NamedLockConnection<Db>>(conn: &mut C) -> QueryResult<bool> {
-    let name = fresh("generic");
+    let name = unique_name("generic");
     conn.try_with_named_lock(&name, async |_| QueryResult::Ok(())).await?;
-    conn.with_named_lock_transaction(&name, SOON, async |_| QueryResult::Ok(())).await?;
-    conn.with_named_lock(&name, SOON, async |conn| {
+    conn.with_named_lock_transaction(&name, AMPLE_TIME, async |_| QueryResult::Ok(())).await?;
+    conn.with_named_lock(&name, AMPLE_TIME, async |conn| {
         conn.keep_alive_while(Duration::MAX, async |_| ()).await;
         Ok(conn.still_holds(&name).await?)
     })

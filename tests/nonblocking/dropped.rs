@@ -14,63 +14,63 @@ use diesel_named_lock::{
 };
 use testkit::{
     backend::Db,
+    common::{
+        self, AMPLE_TIME, assert_free, assert_free_soon, hold_elsewhere, holder, is_alive, panic_on_purpose,
+        unique_name, wait_until,
+    },
     hooks::before_each_statement,
     nonblocking::{
-        LONG, Number, bb8_of, begin, connect, deadpool_of, drop_once, id, number,
-        polling::{connect_slowly_to, is_marked, polled},
+        LONG, Number, bb8_of, begin, connect, deadpool_of, drop_when, id, number,
+        polling::{connect_for_polling, is_marked_broken, poll_at_most},
         table,
-    },
-    world::{
-        self, SOON, assert_free, assert_free_soon, fresh, hold_elsewhere, holder, is_alive, panic_on_purpose,
-        wait_until,
     },
 };
 use tokio::runtime::Runtime;
 
 /// Asserts that a new section on `conn` fails with `Broken`.
 async fn assert_broken<C: NamedLockConnection<Db>>(conn: &mut C, name: &str) {
-    let refused = conn.with_named_lock(name, SOON, async |_| Ok::<_, NamedLockError>(())).await;
+    let refused = conn.with_named_lock(name, AMPLE_TIME, async |_| Ok::<_, NamedLockError>(())).await;
     assert!(matches!(refused, Err(NamedLockError::Broken { .. })), "{refused:?}");
 }
 
 async fn drop_in_the_closure<C: NamedLockConnection<Db>>(conn: &mut C, name: &str) {
-    let section = conn.with_named_lock(name, SOON, async |_| {
+    let section = conn.with_named_lock(name, AMPLE_TIME, async |_| {
         tokio::time::sleep(LONG).await;
         Ok::<_, NamedLockError>(())
     });
-    drop_once(section, "the lock is held", || holder(name).is_some()).await;
+    drop_when(section, "the lock is held", || holder(name).is_some()).await;
 }
 
 async fn drop_while_waiting<C: NamedLockConnection<Db>>(conn: &mut C, name: &str) {
     let id = id(conn).await;
     let section = conn.with_named_lock(name, LONG, async |_| Ok::<_, NamedLockError>(()));
-    drop_once(section, "it is in line", || world::is_in_state(id, "User lock")).await;
+    drop_when(section, "it is in line", || common::is_in_state(id, "User lock")).await;
 }
 
 #[tokio::test]
 async fn dropping_a_section_in_its_closure_frees_the_lock_and_breaks_the_connection() {
-    let (name, mut conn) = (fresh("closure"), connect().await);
+    let (name, mut conn) = (unique_name("closure"), connect().await);
     drop_in_the_closure(&mut conn, &name).await;
-    assert!(is_marked(&mut conn));
+    assert!(is_marked_broken(&mut conn));
     assert_free_soon(&name);
     assert_broken(&mut conn, &name).await;
 }
 
 #[tokio::test]
 async fn a_hook_that_panics_at_every_statement_does_not_keep_the_lock_held() {
-    let (name, mut conn, is_hooked) = (fresh("hook"), connect().await, OnceLock::new());
-    let section = conn.with_named_lock(&*name, SOON, async |conn| -> QueryResult<()> {
+    let (name, mut conn, is_hooked) = (unique_name("hook"), connect().await, OnceLock::new());
+    let section = conn.with_named_lock(&*name, AMPLE_TIME, async |conn| -> QueryResult<()> {
         conn.set_instrumentation(before_each_statement(|_| panic_on_purpose()));
         is_hooked.set(()).unwrap();
         std::future::pending().await
     });
-    drop_once(section, "the hook is set", || is_hooked.get().is_some()).await;
+    drop_when(section, "the hook is set", || is_hooked.get().is_some()).await;
     assert_free_soon(&name);
 }
 
 #[tokio::test]
 async fn dropping_a_section_frees_the_lock_even_with_the_statement_cache_disabled() {
-    let (name, mut conn) = (fresh("uncached"), connect().await);
+    let (name, mut conn) = (unique_name("uncached"), connect().await);
     conn.set_prepared_statement_cache_size(CacheSize::Disabled);
     drop_in_the_closure(&mut conn, &name).await;
     assert_free_soon(&name);
@@ -79,7 +79,7 @@ async fn dropping_a_section_frees_the_lock_even_with_the_statement_cache_disable
 
 #[tokio::test]
 async fn dropping_a_waiting_section_ends_the_session_although_the_caller_keeps_the_connection() {
-    let (name, mut conn) = (fresh("in_line"), connect().await);
+    let (name, mut conn) = (unique_name("in_line"), connect().await);
     let (id, elsewhere) = (id(&mut conn).await, hold_elsewhere(&name));
     drop_while_waiting(&mut conn, &name).await;
     wait_until("the session to be gone", || !is_alive(id));
@@ -89,7 +89,7 @@ async fn dropping_a_waiting_section_ends_the_session_although_the_caller_keeps_t
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bb8_replaces_the_connection_of_a_dropped_section() {
-    let (name, pool) = (fresh("bb8"), bb8_of(1).await);
+    let (name, pool) = (unique_name("bb8"), bb8_of(1).await);
     let mut conn = pool.get().await.unwrap();
     let first = id(&mut conn).await;
     drop_in_the_closure(&mut conn, &name).await;
@@ -110,7 +110,7 @@ async fn bb8_replaces_the_connection_of_a_dropped_section() {
 
 #[tokio::test]
 async fn deadpool_replaces_the_connection_of_a_dropped_section_and_the_lock_is_free_before_the_next_checkout() {
-    let (name, pool) = (fresh("deadpool"), deadpool_of(1));
+    let (name, pool) = (unique_name("deadpool"), deadpool_of(1));
     let mut conn = pool.get().await.unwrap();
     let first = id(&mut conn).await;
     drop_in_the_closure(&mut conn, &name).await;
@@ -121,8 +121,8 @@ async fn deadpool_replaces_the_connection_of_a_dropped_section_and_the_lock_is_f
 
 #[tokio::test]
 async fn a_dropped_section_keeps_its_lock_until_its_running_statement_ends() {
-    let (name, table, mut conn) = (fresh("statement"), fresh("statement"), connect().await);
-    let (id, other) = (id(&mut conn).await, RefCell::new(world::connect()));
+    let (name, table, mut conn) = (unique_name("statement"), unique_name("statement"), connect().await);
+    let (id, other) = (id(&mut conn).await, RefCell::new(common::connect()));
     let hold_the_second_row = format!(
         "CREATE TABLE {table} (id INT PRIMARY KEY, n INT) ENGINE=InnoDB; INSERT INTO {table} VALUES (1, 0), (2, 0);
          SET SESSION TRANSACTION ISOLATION LEVEL READ UNCOMMITTED;
@@ -130,12 +130,13 @@ async fn a_dropped_section_keeps_its_lock_until_its_running_statement_ends() {
     );
     other.borrow_mut().batch_execute(&hold_the_second_row).unwrap();
     let update = format!("UPDATE {table} SET n = 1");
-    let section = conn.with_named_lock(&*name, SOON, async |conn| {
+    let section = conn.with_named_lock(&*name, AMPLE_TIME, async |conn| {
         sql_query(&update).execute(conn).await?;
         Ok::<_, NamedLockError>(())
     });
     let count = format!("SELECT COUNT(*) AS number FROM {table} WHERE n = 1");
-    drop_once(section, "the first row is changed", || world::number(&mut *other.borrow_mut(), &count) == Some(1)).await;
+    drop_when(section, "the first row is changed", || common::number(&mut *other.borrow_mut(), &count) == Some(1))
+        .await;
     assert_eq!(holder(&name), Some(id), "it waits for the second one");
     other.borrow_mut().batch_execute("COMMIT").unwrap();
     assert_free_soon(&name);
@@ -143,17 +144,17 @@ async fn a_dropped_section_keeps_its_lock_until_its_running_statement_ends() {
 
 #[tokio::test]
 async fn dropping_a_section_rolls_back_its_transaction() {
-    let (name, mut conn) = (fresh("transaction"), connect().await);
+    let (name, mut conn) = (unique_name("transaction"), connect().await);
     let table = table(&mut conn).await;
     let insert = format!("INSERT INTO {table} VALUES (1)");
-    let section = conn.with_named_lock_transaction(&*name, SOON, async |conn| -> QueryResult<()> {
+    let section = conn.with_named_lock_transaction(&*name, AMPLE_TIME, async |conn| -> QueryResult<()> {
         sql_query(&insert).execute(conn).await?;
         std::future::pending().await
     });
-    let observer = RefCell::new(world::connect());
+    let observer = RefCell::new(common::connect());
     observer.borrow_mut().batch_execute("SET SESSION TRANSACTION ISOLATION LEVEL READ UNCOMMITTED").unwrap();
     let count = format!("SELECT COUNT(*) AS number FROM {table}");
-    drop_once(section, "the row is there", || world::number(&mut *observer.borrow_mut(), &count) == Some(1)).await;
+    drop_when(section, "the row is there", || common::number(&mut *observer.borrow_mut(), &count) == Some(1)).await;
     assert_free_soon(&name);
     assert_eq!(number(&mut connect().await, &count).await, 0);
 }
@@ -171,12 +172,12 @@ async fn drop_while_rows_arrive<C: NamedLockConnection<Db>>(conn: &mut C, lock: 
         drop(rows);
         Ok::<_, NamedLockError>(())
     });
-    drop_once(section, "rows arrive", || rows_started.get().is_some()).await;
+    drop_when(section, "rows arrive", || rows_started.get().is_some()).await;
 }
 
 #[tokio::test]
 async fn dropping_a_section_while_rows_arrive_frees_the_lock_although_the_connection_is_kept() {
-    let (name, other, pool) = (fresh("rows"), fresh("rows_too"), deadpool_of(1));
+    let (name, other, pool) = (unique_name("rows"), unique_name("rows_too"), deadpool_of(1));
     // Test several kinds of lock, because each kind is acquired by a different statement.
     let permits = [4, 16, 64].map(|count| Permits::new(&*name, count).unwrap());
     let permits = permits.iter().flat_map(|permits| [permits.permit(), permits.permits(2).unwrap()]);
@@ -198,12 +199,12 @@ async fn dropping_a_section_while_rows_arrive_frees_the_lock_although_the_connec
 
 #[tokio::test]
 async fn dropping_a_section_over_many_locks_at_any_await_frees_all_of_them() {
-    let names: Vec<_> = (0..12).map(|_| fresh("many")).collect();
-    let lock = NamedLock::all_of(&names).unwrap().timeout(SOON);
+    let names: Vec<_> = (0..12).map(|_| unique_name("many")).collect();
+    let lock = NamedLock::all_of(&names).unwrap().timeout(AMPLE_TIME);
     for times in 1.. {
-        let mut conn = connect_slowly_to(world::server().tcp_url()).await;
+        let mut conn = connect_for_polling(common::server().tcp_url()).await;
         let id = id(&mut conn).await;
-        let outcome = polled(times, lock.run(&mut conn, async |_| Ok::<_, NamedLockError>(()))).await;
+        let outcome = poll_at_most(times, lock.run(&mut conn, async |_| Ok::<_, NamedLockError>(()))).await;
         if outcome.is_none() {
             // Until the session has ended, it may still execute a statement that was sent before the drop.
             tokio::task::spawn_blocking(move || wait_until("the session to be gone", || !is_alive(id))).await.unwrap();
@@ -219,7 +220,7 @@ async fn dropping_a_section_over_many_locks_at_any_await_frees_all_of_them() {
 
 #[tokio::test]
 async fn dropping_a_guard_while_rows_arrive_frees_its_lock() {
-    let name = fresh("rows");
+    let name = unique_name("rows");
     let mut guard = NamedLock::new(&*name).unwrap().acquire(deadpool_of(1).get().await.unwrap()).await.unwrap();
     let rows = sql_query(MANY_ROWS).load_stream::<Number>(&mut *guard).await.unwrap();
     assert!(holder(&name).is_some());
@@ -235,8 +236,8 @@ async fn assert_free_soon_async(name: String) {
 #[test]
 fn shutting_down_the_runtime_frees_the_lock() {
     // Start the server now, so that its startup doesn't count against the time limit of `wait_until`.
-    world::server();
-    let name = fresh("runtime");
+    common::server();
+    let name = unique_name("runtime");
     let runtime = Runtime::new().unwrap();
     runtime.spawn({
         let name = name.clone();
@@ -248,7 +249,7 @@ fn shutting_down_the_runtime_frees_the_lock() {
 }
 
 async fn hold_for_long(mut conn: impl NamedLockConnection<Db>, name: String) {
-    let section = conn.with_named_lock(&*name, SOON, async |_| {
+    let section = conn.with_named_lock(&*name, AMPLE_TIME, async |_| {
         tokio::time::sleep(LONG).await;
         Ok::<_, NamedLockError>(())
     });
@@ -257,12 +258,13 @@ async fn hold_for_long(mut conn: impl NamedLockConnection<Db>, name: String) {
 
 #[test]
 fn dropping_a_section_outside_a_runtime_frees_the_lock() {
-    let (name, runtime) = (fresh("no_runtime"), Runtime::new().unwrap());
+    let (name, runtime) = (unique_name("no_runtime"), Runtime::new().unwrap());
     let mut conn = runtime.block_on(connect());
-    let mut section = Box::pin(
-        conn.with_named_lock(&*name, SOON, async |_| -> Result<(), NamedLockError> { std::future::pending().await }),
-    );
-    runtime.block_on(drop_once(&mut section, "the lock is held", || holder(&name).is_some()));
+    let mut section =
+        Box::pin(conn.with_named_lock(&*name, AMPLE_TIME, async |_| -> Result<(), NamedLockError> {
+            std::future::pending().await
+        }));
+    runtime.block_on(drop_when(&mut section, "the lock is held", || holder(&name).is_some()));
     drop(section);
     assert_free_soon(&name);
 }
@@ -272,10 +274,10 @@ fn dropping_a_section_outside_a_runtime_frees_the_lock() {
 ///
 /// `statement` must wait for a lock called `gate`. Another session holds that lock until the future is dropped.
 async fn drop_a_statement(conn: &mut impl NamedLockConnection<Db>, statement: &str) {
-    let (gate, id) = (fresh("gate"), id(conn).await);
+    let (gate, id) = (unique_name("gate"), id(conn).await);
     let elsewhere = hold_elsewhere(&gate);
     let statement = sql_query(statement.replace("gate", &gate));
-    drop_once(statement.execute(conn), "it runs", || world::is_in_state(id, "User lock")).await;
+    drop_when(statement.execute(conn), "it runs", || common::is_in_state(id, "User lock")).await;
     drop(elsewhere);
 }
 
@@ -287,7 +289,7 @@ async fn a_section_whose_closure_drops_a_statement_is_lost_and_its_connection_is
     let update = format!("UPDATE {table} SET n = n + GET_LOCK('gate', 60)");
     for statement in ["SELECT GET_LOCK('gate', 60)", "DO GET_LOCK('gate', 60)", &update] {
         for is_warm in [false, true] {
-            let (name, mut conn) = (fresh("out_of_step"), connect().await);
+            let (name, mut conn) = (unique_name("out_of_step"), connect().await);
             let lock = NamedLock::new(&*name).unwrap();
             if is_warm {
                 lock.run(&mut conn, async |_| Ok::<_, NamedLockError>(())).await.unwrap();
@@ -309,8 +311,8 @@ async fn a_section_whose_closure_drops_a_statement_is_lost_and_its_connection_is
 
 #[tokio::test]
 async fn still_holds_fails_after_the_closure_has_dropped_a_statement() {
-    let (name, mut conn) = (fresh("stale"), connect().await);
-    let outcome = conn.with_named_lock(&*name, SOON, async |conn| {
+    let (name, mut conn) = (unique_name("stale"), connect().await);
+    let outcome = conn.with_named_lock(&*name, AMPLE_TIME, async |conn| {
         drop_a_statement(conn, "SELECT GET_LOCK('gate', 60)").await;
         let response = conn.still_holds(&*name).await;
         assert!(matches!(response, Err(NamedLockError::Database(_))), "{response:?}");
@@ -324,11 +326,11 @@ async fn still_holds_fails_after_the_closure_has_dropped_a_statement() {
 /// its own first statement.
 #[tokio::test]
 async fn a_guard_refuses_a_transaction_after_still_holds_was_dropped() {
-    let (lock, mut was_dropped) = (NamedLock::new(fresh("asked")).unwrap(), false);
+    let (lock, mut was_dropped) = (NamedLock::new(unique_name("asked")).unwrap(), false);
     while !was_dropped {
         let mut guard = lock.acquire(connect().await).await.unwrap();
         assert!(guard.still_holds().await.unwrap(), "and is prepared now");
-        was_dropped = polled(1, guard.still_holds()).await.is_none();
+        was_dropped = poll_at_most(1, guard.still_holds()).await.is_none();
         let done: QueryResult<()> = guard.transaction(async |_| Ok(())).await;
         assert_eq!(done.is_err(), was_dropped, "{done:?}");
     }
@@ -338,13 +340,13 @@ async fn a_guard_refuses_a_transaction_after_still_holds_was_dropped() {
 /// would be rolled back when the guard ends.
 #[tokio::test]
 async fn a_guard_whose_transaction_was_dropped_refuses_another_one() {
-    let mut guard = NamedLock::new(fresh("dropped")).unwrap().acquire(connect().await).await.unwrap();
+    let mut guard = NamedLock::new(unique_name("dropped")).unwrap().acquire(connect().await).await.unwrap();
     let begun = OnceLock::new();
     let first = guard.transaction(async |_| -> QueryResult<()> {
         begun.set(()).unwrap();
         std::future::pending().await
     });
-    drop_once(first, "its closure runs", || begun.get().is_some()).await;
+    drop_when(first, "its closure runs", || begun.get().is_some()).await;
     let second: QueryResult<()> = guard.transaction(async |_| Ok(())).await;
     assert!(second.is_err());
 }
@@ -352,17 +354,17 @@ async fn a_guard_whose_transaction_was_dropped_refuses_another_one() {
 /// After a dropped `BEGIN`, Diesel would panic at the next `BEGIN` in a debug build.
 #[tokio::test]
 async fn a_guard_on_which_a_begin_was_dropped_refuses_a_transaction() {
-    let conn = connect_slowly_to(world::server().tcp_url()).await;
-    let mut guard = NamedLock::new(fresh("begin")).unwrap().acquire(conn).await.unwrap();
-    assert!(polled(1, begin(&mut *guard)).await.is_none());
+    let conn = connect_for_polling(common::server().tcp_url()).await;
+    let mut guard = NamedLock::new(unique_name("begin")).unwrap().acquire(conn).await.unwrap();
+    assert!(poll_at_most(1, begin(&mut *guard)).await.is_none());
     let refused: QueryResult<()> = guard.transaction(async |_| Ok(())).await;
     assert!(refused.is_err());
 }
 
 #[tokio::test]
 async fn dropping_an_inner_section_on_the_same_connection_makes_the_outer_section_lost() {
-    let (outer, inner, mut conn) = (fresh("outer"), fresh("inner"), connect().await);
-    let section = conn.with_named_lock(&*outer, SOON, async |conn| {
+    let (outer, inner, mut conn) = (unique_name("outer"), unique_name("inner"), connect().await);
+    let section = conn.with_named_lock(&*outer, AMPLE_TIME, async |conn| {
         drop_in_the_closure(conn, &inner).await;
         Ok::<_, NamedLockError>(())
     });

@@ -12,8 +12,8 @@ use diesel_named_lock::{
 };
 use testkit::{
     backend::Db,
+    common::{AMPLE_TIME, get_lock, release_lock, unique_name},
     nonblocking::{begin, number},
-    world::{SOON, fresh, get_lock, release_lock},
 };
 
 /// Lets `future` suspend `wait` times, and drops it if it suspends once more. Returns `None` if the future was dropped.
@@ -48,7 +48,7 @@ async fn drop_at_each<P: ConnectionPool<Db>>(pool: &P, name: &str, section: impl
     /// Every round drops at least one section, so this many rounds are sure to drop more than `AWAITS` sections.
     const MAX_ROUNDS: u32 = 2 * AWAITS;
 
-    let (mut dropped, mut other) = (0, testkit::world::connect());
+    let (mut dropped, mut other) = (0, testkit::common::connect());
     for count in 0..AWAITS * MAX_ROUNDS {
         if count >= AWAITS * MIN_ROUNDS && dropped > AWAITS {
             break;
@@ -73,14 +73,15 @@ async fn drop_at_each<P: ConnectionPool<Db>>(pool: &P, name: &str, section: impl
 }
 
 async fn drop_pool_sections<P: ConnectionPool<Db>>(pool: P) {
-    let (name, locks) = (fresh("each_in_turn"), NamedLockPool::new(pool));
-    let section = async |wait| drop_at(wait, locks.with_named_lock(&*name, SOON, async |conn| work(conn).await)).await;
+    let (name, locks) = (unique_name("each_in_turn"), NamedLockPool::new(pool));
+    let section =
+        async |wait| drop_at(wait, locks.with_named_lock(&*name, AMPLE_TIME, async |conn| work(conn).await)).await;
     drop_at_each(locks.pool(), &name, section).await;
 }
 
 async fn drop_pool_guards<P: ConnectionPool<Db>>(pool: P) {
-    let (name, locks) = (fresh("each_guard_in_turn"), NamedLockPool::new(pool));
-    let lock = NamedLock::new(&*name).unwrap().timeout(SOON);
+    let (name, locks) = (unique_name("each_guard_in_turn"), NamedLockPool::new(pool));
+    let lock = NamedLock::new(&*name).unwrap().timeout(AMPLE_TIME);
     let section = async |wait| {
         let section = async {
             let mut guard = locks.acquire(&lock).await?;

@@ -10,9 +10,9 @@ use diesel_async::pooled_connection::deadpool::Pool;
 use diesel_named_lock::{NamedLockError, nonblocking::pool::NamedLockPool};
 use testkit::{
     backend::{AsyncDbConnection, Db},
+    common::{connect, get_lock, hold_elsewhere, number, process_list, unique_name},
     database::{Database, database},
-    nonblocking::{LONG, Manager, drop_once, polling::polled, until},
-    world::{connect, fresh, get_lock, hold_elsewhere, number, process_list},
+    nonblocking::{LONG, Manager, drop_when, polling::poll_at_most, until},
 };
 use tokio::{
     runtime::Handle,
@@ -45,14 +45,14 @@ fn waiting_sessions(database: &Database) -> usize {
 async fn sixteen_dropped_waits_free_their_pool_slots_within_a_second_and_the_seventeenth_takes_longer() {
     let (locks, _database) = loop {
         let (database, mut elsewhere) = (database(), connect());
-        let (locks, names) = (locks_in(&database), [(); MAX_CLOSING + 1].map(|()| fresh("closing")));
+        let (locks, names) = (locks_in(&database), [(); MAX_CLOSING + 1].map(|()| unique_name("closing")));
         names.iter().for_each(|name| assert_eq!(get_lock(&mut elsewhere, name, 0), Some(1)));
         let mut waits = names.each_ref().map(|name| Box::pin(run_empty_section(&locks, name, LONG)));
         let all = poll_fn(|cx| -> Poll<()> {
             assert!(waits.iter_mut().all(|wait| wait.as_mut().poll(cx).is_pending()));
             Poll::Pending
         });
-        drop_once(all, "all of them to wait", || waiting_sessions(&database) == names.len()).await;
+        drop_when(all, "all of them to wait", || waiting_sessions(&database) == names.len()).await;
         let start = Instant::now();
         drop(waits);
         // If dropping the waits took too long, the pool may have stopped counting the first session as closing before
@@ -70,13 +70,13 @@ async fn sixteen_dropped_waits_free_their_pool_slots_within_a_second_and_the_sev
 
 #[tokio::test]
 async fn a_dropped_wait_continues_for_a_queued_task_until_that_task_times_out() {
-    let (database, name) = (database(), fresh("kept"));
+    let (database, name) = (database(), unique_name("kept"));
     let (locks, _elsewhere) = (locks_in(&database), hold_elsewhere(&name));
     let mut first = Box::pin(run_empty_section(&locks, &name, LONG));
-    drop_once(&mut first, "the first to wait", || waiting_sessions(&database) == 1).await;
+    drop_when(&mut first, "the first to wait", || waiting_sessions(&database) == 1).await;
     time::pause();
     let mut second = Box::pin(run_empty_section(&locks, &name, SECOND / 10));
-    assert!(polled(1, &mut second).await.is_none(), "it is in line");
+    assert!(poll_at_most(1, &mut second).await.is_none(), "it is in line");
     drop(first);
     yield_now().await;
     assert_eq!(locks.pool().status().size, 1);

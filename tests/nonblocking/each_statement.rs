@@ -5,9 +5,9 @@ use diesel::result::Error;
 use diesel_async::SimpleAsyncConnection;
 use diesel_named_lock::{NamedLockError, nonblocking::NamedLock};
 use testkit::{
+    common::{holder, server, unique_name},
     nonblocking::{connect, number, table, until},
-    refusals::refusals,
-    world::{fresh, holder, server},
+    statement_failures::statement_failures,
 };
 
 #[tokio::test]
@@ -15,8 +15,8 @@ async fn a_transaction_is_committed_if_and_only_if_the_result_is_ok_or_lost() {
     let mut observer = connect().await;
     let table = table(&mut observer).await;
     for succeeds in [false, true] {
-        for refusal in refusals(server().tcp_url()) {
-            let (name, mut conn) = (fresh("each"), refusal.connect_async().await);
+        for failure in statement_failures(server().tcp_url()) {
+            let (name, mut conn) = (unique_name("each"), failure.connect_async().await);
             let insert = format!("INSERT INTO {table} VALUES (1)");
             let section = NamedLock::new(&name).unwrap();
             let section = section.run_transaction(&mut conn, async move |conn| {

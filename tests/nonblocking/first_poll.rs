@@ -7,8 +7,8 @@ use diesel_named_lock::{
     nonblocking::{NamedLock, pool::NamedLockPool},
 };
 use testkit::{
+    common::{hold_elsewhere, unique_name},
     nonblocking::{bb8_of, connect, until},
-    world::{fresh, hold_elsewhere},
 };
 
 const TIMEOUT: Duration = Duration::from_millis(300);
@@ -23,9 +23,9 @@ async fn assert_waits_full_timeout<T, E>(section: impl Future<Output = Result<T,
 
 #[tokio::test]
 async fn a_future_that_is_awaited_late_has_its_whole_timeout() {
-    let (name, locks, mut conn) = (fresh("b"), NamedLockPool::new(bb8_of(10).await), connect().await);
+    let (name, locks, mut conn) = (unique_name("b"), NamedLockPool::new(bb8_of(10).await), connect().await);
     let (_elsewhere, done) = (hold_elsewhere(&name), || Ok::<_, NamedLockError>(()));
-    let lock = NamedLock::all_of([&fresh("a"), &name]).unwrap().timeout(TIMEOUT);
+    let lock = NamedLock::all_of([&unique_name("a"), &name]).unwrap().timeout(TIMEOUT);
     assert_waits_full_timeout(locks.with_named_lock(&name, TIMEOUT, async |_| done())).await;
     assert_waits_full_timeout(locks.run_transaction(&lock, async |_| done())).await;
     assert_waits_full_timeout(lock.run(&mut conn, async |_| done())).await;

@@ -10,16 +10,16 @@ use diesel_named_lock::{
 };
 use testkit::{
     backend::Db,
-    nonblocking::{LONG, Manager, bb8_of, begin, connect, deadpool_of, drop_once, id, number, table},
-    world::{
-        SOON, assert_free, assert_free_soon, fresh, hold_elsewhere, holder, is_alive, is_in_state, kill, server,
-        wait_until,
+    common::{
+        AMPLE_TIME, assert_free, assert_free_soon, hold_elsewhere, holder, is_alive, is_in_state, kill, server,
+        unique_name, wait_until,
     },
+    nonblocking::{LONG, Manager, bb8_of, begin, connect, deadpool_of, drop_when, id, number, table},
 };
 use tokio::runtime::Runtime;
 
 async fn assert_held_until_released<C: OwnedConnection<Db>>(mut conn: C) -> C {
-    let (name, id) = (fresh("guard"), id(&mut conn).await);
+    let (name, id) = (unique_name("guard"), id(&mut conn).await);
     let mut guard = NamedLock::new(&*name).unwrap().acquire(conn).await.unwrap();
     assert_eq!((guard.connection_id().get(), holder(&name)), (id, Some(id)));
     assert_eq!(guard.names().len(), 1);
@@ -40,7 +40,7 @@ async fn a_guard_holds_its_lock_until_it_is_released_and_gives_the_connection_ba
 }
 
 async fn assert_drop_frees_the_lock(conn: impl OwnedConnection<Db>) {
-    let name = fresh("dropped");
+    let name = unique_name("dropped");
     let guard = NamedLock::new(&*name).unwrap().acquire(conn).await.unwrap();
     assert!(holder(&name).is_some());
     drop(guard);
@@ -58,10 +58,10 @@ async fn a_guard_that_is_dropped_frees_its_lock_and_its_place_in_the_pool() {
 }
 
 async fn assert_dropped_acquire_ends_the_session(mut conn: impl OwnedConnection<Db>) {
-    let (name, id) = (fresh("in_line"), id(&mut conn).await);
+    let (name, id) = (unique_name("in_line"), id(&mut conn).await);
     let elsewhere = hold_elsewhere(&name);
     let acquire = NamedLock::new(&*name).unwrap().timeout(LONG).acquire(conn);
-    drop_once(acquire, "it is in line", || is_in_state(id, "User lock")).await;
+    drop_when(acquire, "it is in line", || is_in_state(id, "User lock")).await;
     wait_until("the session to be gone", || !is_alive(id));
     assert_eq!(holder(&name), Some(elsewhere.id));
 }
@@ -75,7 +75,7 @@ async fn dropping_a_waiting_acquire_ends_its_session() {
 
 #[tokio::test]
 async fn acquiring_a_busy_lock_returns_the_connection_in_the_error() {
-    let (name, mut conn) = (fresh("busy"), connect().await);
+    let (name, mut conn) = (unique_name("busy"), connect().await);
     let (id, elsewhere) = (id(&mut conn).await, hold_elsewhere(&name));
     let GuardError { mut conn, error, .. } = NamedLock::new(&*name).unwrap().no_wait().acquire(conn).await.unwrap_err();
     match error {
@@ -87,7 +87,7 @@ async fn acquiring_a_busy_lock_returns_the_connection_in_the_error() {
 
 #[tokio::test]
 async fn a_guard_whose_session_is_killed_is_lost_when_it_is_released() {
-    let name = fresh("killed");
+    let name = unique_name("killed");
     let mut guard = NamedLock::new(&*name).unwrap().acquire(connect().await).await.unwrap();
     kill(guard.connection_id().get());
     wait_until("the session to be gone", || !is_alive(guard.connection_id().get()));
@@ -98,7 +98,7 @@ async fn a_guard_whose_session_is_killed_is_lost_when_it_is_released() {
 
 #[tokio::test]
 async fn a_transaction_left_open_is_rolled_back_and_reported_at_the_release() {
-    let (name, mut conn) = (fresh("left_open"), connect().await);
+    let (name, mut conn) = (unique_name("left_open"), connect().await);
     let table = table(&mut conn).await;
     let mut guard = NamedLock::new(&*name).unwrap().acquire(conn).await.unwrap();
     begin(&mut *guard).await.unwrap();
@@ -112,20 +112,21 @@ async fn a_transaction_left_open_is_rolled_back_and_reported_at_the_release() {
 
 #[tokio::test]
 async fn a_guard_can_run_transactions_and_sections_over_other_locks() {
-    let (name, other) = (fresh("outer"), fresh("inner"));
+    let (name, other) = (unique_name("outer"), unique_name("inner"));
     let mut guard = NamedLock::new(&*name).unwrap().acquire(connect().await).await.unwrap();
     let rolled_back: QueryResult<()> = guard.transaction(async |_| Err(Error::RollbackTransaction)).await;
     assert_eq!(rolled_back, Err(Error::RollbackTransaction));
     let committed: QueryResult<usize> = guard.transaction(async |conn| sql_query("DO 1").execute(conn).await).await;
     assert_eq!(committed, Ok(0));
-    let held = guard.with_named_lock(&*other, SOON, async |_| Ok::<_, NamedLockError>(holder(&other))).await.unwrap();
+    let held =
+        guard.with_named_lock(&*other, AMPLE_TIME, async |_| Ok::<_, NamedLockError>(holder(&other))).await.unwrap();
     assert_eq!(held, holder(&name));
     guard.release().await.unwrap();
 }
 
 #[tokio::test]
 async fn a_leaked_guard_keeps_its_lock_and_its_connection_never_returns_to_the_pool() {
-    let (name, pool) = (fresh("forgotten"), bb8_of(2).await);
+    let (name, pool) = (unique_name("forgotten"), bb8_of(2).await);
     let guard = NamedLock::new(&*name).unwrap().acquire(pool.get_owned().await.unwrap()).await.unwrap();
     let id = guard.connection_id().get();
     mem::forget(guard);
@@ -142,10 +143,10 @@ async fn a_leaked_guard_keeps_its_lock_and_its_connection_never_returns_to_the_p
 fn dropping_a_guard_outside_its_runtime_does_not_shrink_the_pool() {
     let runtime = Runtime::new().unwrap();
     let pool = runtime.block_on(async {
-        let builder = Pool::builder().max_size(2).min_idle(1).connection_timeout(SOON);
+        let builder = Pool::builder().max_size(2).min_idle(1).connection_timeout(AMPLE_TIME);
         builder.build(Manager::new(server().tcp_url())).await.unwrap()
     });
-    let name = fresh("outside");
+    let name = unique_name("outside");
     let guard = runtime
         .block_on(async { NamedLock::new(&*name).unwrap().acquire(pool.get_owned().await.unwrap()).await.unwrap() });
     drop(guard);

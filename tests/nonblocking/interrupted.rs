@@ -10,9 +10,9 @@ use diesel_named_lock::{
 };
 use testkit::{
     backend::AsyncDbConnection,
+    common::{self, AMPLE_TIME, assert_free, assert_free_soon, hold_elsewhere, holder, is_alive, server, unique_name},
     interrupting::{ATTEMPTS, InterruptingProxy},
     nonblocking::{begin, connect, id, number, polling::connect_to, table, until},
-    world::{self, SOON, assert_free, assert_free_soon, fresh, hold_elsewhere, holder, is_alive, server},
 };
 
 type Outcome<T> = Result<T, NamedLockError>;
@@ -32,7 +32,7 @@ impl Interrupted {
         let proxy = InterruptingProxy::to(server().tcp_url());
         let mut conn = connect_to(proxy.url()).await;
         let (session, wait_timeout) = (id(&mut conn).await, wait_timeout(&mut conn).await);
-        (Self { proxy, times, name: fresh("interrupted"), session, wait_timeout }, conn)
+        (Self { proxy, times, name: unique_name("interrupted"), session, wait_timeout }, conn)
     }
 
     /// Interrupts the next `self.times` statements that contain `sql`. Returns `Ok`, so that a section's closure can
@@ -43,15 +43,15 @@ impl Interrupted {
     }
 
     fn lock(&self) -> NamedLock {
-        NamedLock::new(&*self.name).unwrap().timeout(SOON)
+        NamedLock::new(&*self.name).unwrap().timeout(AMPLE_TIME)
     }
 
     fn two_locks(&self) -> NamedLock {
-        NamedLock::all_of([&*self.name, &*fresh("too")]).unwrap()
+        NamedLock::all_of([&*self.name, &*unique_name("too")]).unwrap()
     }
 
     fn lock_with_idle_limit(&self) -> NamedLock {
-        self.lock().reentrant().idle_limit(SOON * 2)
+        self.lock().reentrant().idle_limit(AMPLE_TIME * 2)
     }
 
     /// Asserts that all planned interruptions happened, that the lock is free, and that `conn` still has its original
@@ -194,7 +194,7 @@ async fn an_interrupted_rollback_is_retried() {
 #[tokio::test]
 async fn a_transaction_whose_commit_is_interrupted_is_rolled_back() {
     for times in TIMES {
-        let ((interrupted, mut conn), table) = (Interrupted::new(times).await, fresh("commit"));
+        let ((interrupted, mut conn), table) = (Interrupted::new(times).await, unique_name("commit"));
         conn.batch_execute(&format!("CREATE TABLE {table} (a INT) ENGINE = InnoDB")).await.unwrap();
         let written: Outcome<()> = interrupted
             .lock()
@@ -224,7 +224,7 @@ async fn a_transaction_that_cannot_be_rolled_back_is_not_committed_by_the_next_b
         assert!(failed.await.is_err());
         assert_free_soon(&interrupted.name);
         let _ = conn.batch_execute("BEGIN").await;
-        assert_eq!(world::number(&mut world::connect(), &format!("SELECT COUNT(*) AS number FROM {table}")), Some(0));
+        assert_eq!(common::number(&mut common::connect(), &format!("SELECT COUNT(*) AS number FROM {table}")), Some(0));
     }
 }
 
@@ -247,7 +247,7 @@ async fn a_section_is_lost_if_every_attempt_of_a_ping_is_interrupted() {
     let (interrupted, mut conn) = Interrupted::new(ATTEMPTS).await;
     let section = interrupted.lock().run(&mut conn, async |conn| {
         interrupted.interrupt("")?;
-        let computes = conn.keep_alive_while(SOON, async |watch| {
+        let computes = conn.keep_alive_while(AMPLE_TIME, async |watch| {
             until("the loss", || watch.is_lost() && !is_alive(interrupted.session)).await;
             // Keep the closure running for a while after the pings have stopped, as a real computation might.
             tokio::time::sleep(Duration::from_millis(200)).await;
@@ -264,7 +264,7 @@ async fn a_guard_is_lost_if_every_attempt_of_a_ping_is_interrupted() {
     let (interrupted, conn) = Interrupted::new(ATTEMPTS).await;
     let guard = interrupted.lock().acquire(conn).await.unwrap();
     interrupted.interrupt("IS_USED_LOCK").unwrap();
-    let watched = guard.keep_alive(SOON).await.unwrap();
+    let watched = guard.keep_alive(AMPLE_TIME).await.unwrap();
     until("the loss", || watched.is_lost()).await;
     let lost = watched.into_guard().await.release().await.map(drop).unwrap_err();
     assert!(matches!(lost.error, NamedLockError::Lost { .. }), "{lost:?}");
@@ -281,10 +281,10 @@ async fn a_section_that_does_not_get_its_lock_restores_wait_timeout() {
 
 #[tokio::test]
 async fn sections_work_with_an_sql_select_limit_of_zero() {
-    let (name, mut conn) = (fresh("no_rows"), connect().await);
+    let (name, mut conn) = (unique_name("no_rows"), connect().await);
     let own = id(&mut conn).await;
     conn.batch_execute("SET SESSION sql_select_limit = 0").await.unwrap();
-    for lock in [NamedLock::new(&*name).unwrap(), NamedLock::new(&*name).unwrap().idle_limit(SOON).reentrant()] {
+    for lock in [NamedLock::new(&*name).unwrap(), NamedLock::new(&*name).unwrap().idle_limit(AMPLE_TIME).reentrant()] {
         let outcome: Outcome<_> = lock.run(&mut conn, async |conn| conn.still_holds(&*name).await).await;
         assert!(matches!(outcome, Ok(true)), "{lock:?}: {outcome:?}");
     }

@@ -6,15 +6,15 @@ use diesel::QueryResult;
 use diesel_named_lock::nonblocking::{NamedLock, pool::NamedLockPool};
 use log::Level::{self, Debug, Warn};
 use testkit::{
+    common::{panic_on_purpose, unique_name},
     logged::logged,
     nonblocking::{connect, deadpool_of},
-    world::{fresh, panic_on_purpose},
 };
 use tokio::runtime::Runtime;
 
 /// Runs `work` and returns the levels of its log entries, even if it panics.
 fn levels_of(work: impl AsyncFnOnce(NamedLock)) -> Vec<Level> {
-    let (runtime, lock) = (Runtime::new().unwrap(), NamedLock::new(fresh("log")).unwrap());
+    let (runtime, lock) = (Runtime::new().unwrap(), NamedLock::new(unique_name("log")).unwrap());
     let entries = logged(|| drop(catch_unwind(AssertUnwindSafe(|| runtime.block_on(work(lock))))));
     entries.iter().map(|entry| entry.level).collect()
 }

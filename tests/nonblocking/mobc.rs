@@ -7,21 +7,21 @@ use diesel_named_lock::{
 };
 use testkit::{
     backend::{AsyncDbConnection, Db},
-    nonblocking::{LONG, Manager, drop_once, id},
-    world::{SOON, assert_free, assert_free_soon, fresh, holder, is_alive, server, wait_until},
+    common::{AMPLE_TIME, assert_free, assert_free_soon, holder, is_alive, server, unique_name, wait_until},
+    nonblocking::{LONG, Manager, drop_when, id},
 };
 
 fn mobc_of_one() -> mobc::Pool<AsyncDbConnection> {
-    mobc::Builder::new().max_open(1).get_timeout(Some(SOON)).build(Manager::new(server().tcp_url()))
+    mobc::Builder::new().max_open(1).get_timeout(Some(AMPLE_TIME)).build(Manager::new(server().tcp_url()))
 }
 
 async fn section<C: NamedLockConnection<Db>>(conn: &mut C, name: &str) -> Result<u64, NamedLockError> {
-    conn.with_named_lock(name, SOON, async |conn| Ok(id(conn).await)).await
+    conn.with_named_lock(name, AMPLE_TIME, async |conn| Ok(id(conn).await)).await
 }
 
 #[tokio::test]
 async fn mobc_keeps_a_healthy_connection_whose_section_has_ended() {
-    let (name, pool) = (fresh("mobc"), mobc_of_one());
+    let (name, pool) = (unique_name("mobc"), mobc_of_one());
     let first = section(&mut pool.get().await.unwrap(), &name).await.unwrap();
     assert_free(&name);
     assert_eq!(section(&mut pool.get().await.unwrap(), &name).await.unwrap(), first);
@@ -29,14 +29,14 @@ async fn mobc_keeps_a_healthy_connection_whose_section_has_ended() {
 
 #[tokio::test]
 async fn dropping_a_section_on_a_mobc_connection_frees_the_lock_and_ends_the_session() {
-    let (name, pool) = (fresh("mobc"), mobc_of_one());
+    let (name, pool) = (unique_name("mobc"), mobc_of_one());
     let mut conn = pool.get().await.unwrap();
     let session = id(&mut conn).await;
-    let dropped = conn.with_named_lock(&*name, SOON, async |_| {
+    let dropped = conn.with_named_lock(&*name, AMPLE_TIME, async |_| {
         tokio::time::sleep(LONG).await;
         Ok::<_, NamedLockError>(())
     });
-    drop_once(dropped, "the lock is held", || holder(&name).is_some()).await;
+    drop_when(dropped, "the lock is held", || holder(&name).is_some()).await;
     drop(conn);
     assert_free_soon(&name);
     wait_until("the session to be gone", || !is_alive(session));

@@ -19,12 +19,12 @@ use diesel_named_lock::{
 };
 use testkit::{
     backend::Db,
+    common::{AMPLE_TIME, PATIENCE, assert_free_soon, server, unique_name},
     nonblocking::{
         Number, bb8_of, connect, deadpool_of, number,
-        polling::{connect_slowly_to, polled},
+        polling::{connect_for_polling, poll_at_most},
         table,
     },
-    world::{PATIENCE, SOON, assert_free_soon, fresh, server},
 };
 use tokio::{sync::Notify, time::timeout};
 
@@ -33,7 +33,7 @@ const MANY_ROWS: &str =
     "SELECT REPEAT('x', 1000000) AS number FROM information_schema.COLUMNS a, information_schema.COLUMNS b";
 
 async fn leave_rows_unread(conn: &mut impl NamedLockConnection<Db>, name: &str) {
-    let section = conn.with_named_lock(name, SOON, async |conn| {
+    let section = conn.with_named_lock(name, AMPLE_TIME, async |conn| {
         drop(sql_query(MANY_ROWS).load_stream::<Number>(conn).await?);
         Ok::<_, NamedLockError>(())
     });
@@ -45,7 +45,7 @@ async fn leave_rows_unread(conn: &mut impl NamedLockConnection<Db>, name: &str) 
 /// connection.
 #[tokio::test]
 async fn a_section_whose_closure_leaves_rows_unread_is_lost_and_frees_its_lock() {
-    let (name, mut plain, pool) = (fresh("unread"), connect().await, deadpool_of(1));
+    let (name, mut plain, pool) = (unique_name("unread"), connect().await, deadpool_of(1));
     leave_rows_unread(&mut plain, &name).await;
     assert_free_soon(&name);
     let mut pooled = pool.get().await.unwrap();
@@ -57,7 +57,7 @@ async fn a_section_whose_closure_leaves_rows_unread_is_lost_and_frees_its_lock()
 /// Runs a section that drops an `UPDATE` while it waits for a row lock. Asserts that the section is lost, and that the
 /// next section runs although the row is still locked.
 async fn assert_next_task_runs_after_a_dropped_statement<P: ConnectionPool<Db>>(pool: P) {
-    let (name, locks, mut other) = (fresh("stuck"), NamedLockPool::new(pool), connect().await);
+    let (name, locks, mut other) = (unique_name("stuck"), NamedLockPool::new(pool), connect().await);
     let table = table(&mut other).await;
     other.batch_execute(&format!("INSERT INTO {table} VALUES (1)")).await.unwrap();
     let (locked, done) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
@@ -78,14 +78,14 @@ async fn assert_next_task_runs_after_a_dropped_statement<P: ConnectionPool<Db>>(
     });
     timeout(PATIENCE, locked.notified()).await.expect("the other session locks the row");
     let update = format!("UPDATE {table} SET n = 3");
-    let section = locks.with_named_lock(&*name, SOON, async |conn| {
+    let section = locks.with_named_lock(&*name, AMPLE_TIME, async |conn| {
         let late = timeout(Duration::from_millis(100), sql_query(&update).execute(conn)).await;
         assert!(late.is_err());
         Ok::<_, NamedLockError>(())
     });
     let outcome = section.await;
     assert!(matches!(outcome, Err(NamedLockError::Lost { .. })), "{outcome:?}");
-    locks.with_named_lock(&*name, SOON, async |_| Ok::<_, NamedLockError>(())).await.unwrap();
+    locks.with_named_lock(&*name, AMPLE_TIME, async |_| Ok::<_, NamedLockError>(())).await.unwrap();
     done.notify_one();
     holds_row.await.unwrap();
 }
@@ -104,15 +104,16 @@ async fn the_next_task_does_not_wait_for_a_dropped_statement_on_deadpool() {
 /// execute the wrong statement if both had the same number of parameters.
 #[tokio::test]
 async fn a_statement_cancelled_during_its_prepare_is_not_executed_in_place_of_the_release() {
-    let (name, mut conn, mut other) = (fresh("prepared"), connect_slowly_to(server().tcp_url()).await, connect().await);
-    let table = fresh("four_columns");
+    let (name, mut conn, mut other) =
+        (unique_name("prepared"), connect_for_polling(server().tcp_url()).await, connect().await);
+    let table = unique_name("four_columns");
     let create = format!("CREATE TABLE {table} (a BIGINT, b BIGINT, c VARCHAR(64), d VARCHAR(64))");
     other.batch_execute(&create).await.unwrap();
     let outcome: Result<(), NamedLockError> = conn
-        .with_named_lock(&*name, SOON, async |conn| {
+        .with_named_lock(&*name, AMPLE_TIME, async |conn| {
             let insert = sql_query(format!("INSERT INTO {table} VALUES (?, ?, ?, ?)"));
             let insert = insert.bind::<BigInt, _>(1).bind::<BigInt, _>(2).bind::<Text, _>("c").bind::<Text, _>("d");
-            assert!(polled(1, insert.execute(conn)).await.is_none(), "it waits for its statement");
+            assert!(poll_at_most(1, insert.execute(conn)).await.is_none(), "it waits for its statement");
             Ok(())
         })
         .await;
@@ -125,11 +126,11 @@ async fn a_statement_cancelled_during_its_prepare_is_not_executed_in_place_of_th
 /// transaction.
 #[tokio::test]
 async fn dropping_a_savepoint_statement_fails_the_transaction_without_a_panic() {
-    let (name, mut conn) = (fresh("savepoint"), connect_slowly_to(server().tcp_url()).await);
+    let (name, mut conn) = (unique_name("savepoint"), connect_for_polling(server().tcp_url()).await);
     let outcome: QueryResult<()> = conn
-        .with_named_lock_transaction(&*name, SOON, async |conn| {
+        .with_named_lock_transaction(&*name, AMPLE_TIME, async |conn| {
             let nested = conn.transaction::<(), Error, _>(async |_| Ok(()));
-            assert!(polled(1, nested).await.is_none(), "it waits for its SAVEPOINT");
+            assert!(poll_at_most(1, nested).await.is_none(), "it waits for its SAVEPOINT");
             Ok(())
         })
         .await;

@@ -3,11 +3,11 @@
 use diesel::result::{Error, QueryResult};
 use diesel_async::SimpleAsyncConnection;
 use diesel_named_lock::nonblocking::NamedLock;
-use testkit::{nonblocking::*, world::fresh};
+use testkit::{common::unique_name, nonblocking::*};
 
 #[tokio::test]
 async fn an_inner_section_leaves_the_outer_transaction_alone() {
-    let (lock, mut conn) = (NamedLock::new(fresh("sales")).unwrap().reentrant(), connect().await);
+    let (lock, mut conn) = (NamedLock::new(unique_name("sales")).unwrap().reentrant(), connect().await);
     let table = table(&mut conn).await;
     let (insert, count) =
         (format!("INSERT INTO {table} VALUES (1)"), format!("SELECT COUNT(*) AS number FROM {table}"));

@@ -8,8 +8,8 @@ use diesel_named_lock::{
 };
 use testkit::{
     backend::{AsyncDbConnection, Db},
+    common::{AMPLE_TIME, hold_elsewhere, unique_name},
     nonblocking::{LONG, bb8_of, connect, until},
-    world::{SOON, fresh, hold_elsewhere},
 };
 use tokio::join;
 
@@ -50,7 +50,7 @@ async fn round_trips_of(work: impl AsyncFn(AsyncDbConnection) -> AsyncDbConnecti
 #[tokio::test]
 async fn a_section_on_a_warm_connection_is_two_round_trips_and_no_prepare() {
     let section = async |mut conn: AsyncDbConnection| {
-        conn.with_named_lock(fresh("cost"), SOON, async |_| Ok::<_, NamedLockError>(())).await.unwrap();
+        conn.with_named_lock(unique_name("cost"), AMPLE_TIME, async |_| Ok::<_, NamedLockError>(())).await.unwrap();
         conn
     };
     assert_eq!(round_trips_of(section).await, [2, 0, 0, 0]);
@@ -59,7 +59,8 @@ async fn a_section_on_a_warm_connection_is_two_round_trips_and_no_prepare() {
 #[tokio::test]
 async fn a_section_with_a_transaction_is_four_round_trips() {
     let section = async |mut conn: AsyncDbConnection| {
-        let ran = conn.with_named_lock_transaction(fresh("cost"), SOON, async |_| Ok::<_, NamedLockError>(()));
+        let ran =
+            conn.with_named_lock_transaction(unique_name("cost"), AMPLE_TIME, async |_| Ok::<_, NamedLockError>(()));
         ran.await.unwrap();
         conn
     };
@@ -68,7 +69,7 @@ async fn a_section_with_a_transaction_is_four_round_trips() {
 
 #[tokio::test]
 async fn a_failed_try_is_one_round_trip_and_a_successful_try_is_two() {
-    let (busy, free) = (fresh("cost_busy"), fresh("cost_free"));
+    let (busy, free) = (unique_name("cost_busy"), unique_name("cost_free"));
     let _elsewhere = hold_elsewhere(&busy);
     for (name, ran, round_trips) in [(&busy, None, 1), (&free, Some(()), 2)] {
         let try_it = async |mut conn: AsyncDbConnection| {
@@ -82,7 +83,7 @@ async fn a_failed_try_is_one_round_trip_and_a_successful_try_is_two() {
 
 #[tokio::test]
 async fn a_guard_is_two_round_trips() {
-    let lock = NamedLock::new(fresh("cost_guard")).unwrap();
+    let lock = NamedLock::new(unique_name("cost_guard")).unwrap();
     let guard = async |conn: AsyncDbConnection| lock.acquire(conn).await.unwrap().release().await.unwrap();
     assert_eq!(round_trips_of(guard).await, [2, 0, 0, 0]);
 }
@@ -90,7 +91,8 @@ async fn a_guard_is_two_round_trips() {
 #[tokio::test]
 async fn ten_locks_are_acquired_by_one_round_trip_and_released_by_another() {
     for (count, round_trips) in [(2, 2), (10, 2), (11, 4), (100, 20)] {
-        let lock = NamedLock::all_of((0..count).map(|_| fresh("many"))).unwrap().timeout(SOON + SOON / 3);
+        let lock =
+            NamedLock::all_of((0..count).map(|_| unique_name("many"))).unwrap().timeout(AMPLE_TIME + AMPLE_TIME / 3);
         let section = async |mut conn: AsyncDbConnection| {
             lock.run(&mut conn, async |_| Ok::<_, NamedLockError>(())).await.unwrap();
             conn
@@ -103,10 +105,10 @@ async fn ten_locks_are_acquired_by_one_round_trip_and_released_by_another() {
 async fn a_hand_off_is_one_round_trip() {
     // Raise `max_hand_off_time`, because two sections may take longer than its default on a busy machine.
     let locks = NamedLockPool::builder(bb8_of(1).await).max_hand_off_time(LONG).build();
-    let name = fresh("cost_hand_off");
+    let name = unique_name("cost_hand_off");
     // Each section reads the counters inside its closure, so only a hand-off lies between the readings of two sections.
     let section = async |followers: usize| {
-        let section = locks.with_named_lock(&*name, SOON, async |conn| {
+        let section = locks.with_named_lock(&*name, AMPLE_TIME, async |conn| {
             let counting = [statement_counts(conn).await, statement_counts(conn).await];
             until("the others to wait", || locks.total_waiting() == followers).await;
             Ok::<_, NamedLockError>(counting)

@@ -17,17 +17,18 @@ use diesel_named_lock::{
 };
 use testkit::{
     backend::Db,
-    nonblocking::{bb8_of, begin, connect, deadpool_of, id, number, until},
-    world::{
-        PATIENCE, SOON, assert_free, assert_free_soon, fresh, hold_elsewhere, holder, is_alive, kill, panic_on_purpose,
+    common::{
+        AMPLE_TIME, PATIENCE, assert_free, assert_free_soon, hold_elsewhere, holder, is_alive, kill, panic_on_purpose,
+        unique_name,
     },
+    nonblocking::{bb8_of, begin, connect, deadpool_of, id, number, until},
 };
 
 #[tokio::test]
 async fn the_closure_runs_on_the_session_that_holds_the_lock() {
-    let (name, mut conn) = (fresh("held"), connect().await);
+    let (name, mut conn) = (unique_name("held"), connect().await);
     let (inside, seen) = conn
-        .with_named_lock(&*name, SOON, async |conn| Ok::<_, NamedLockError>((id(conn).await, holder(&name))))
+        .with_named_lock(&*name, AMPLE_TIME, async |conn| Ok::<_, NamedLockError>((id(conn).await, holder(&name))))
         .await
         .unwrap();
     assert_eq!(seen, Some(inside));
@@ -36,20 +37,20 @@ async fn the_closure_runs_on_the_session_that_holds_the_lock() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sections_run_in_spawned_tasks_on_connections_of_either_pool() {
-    let name = fresh("spawned");
+    let name = unique_name("spawned");
     let (bb8, deadpool) = (bb8_of(1).await, deadpool_of(1));
     let of_bb8 = tokio::spawn({
         let name = name.clone();
         async move {
             let mut conn = bb8.get_owned().await.unwrap();
-            conn.with_named_lock(&*name, SOON, async |conn| Ok::<_, NamedLockError>(id(conn).await)).await
+            conn.with_named_lock(&*name, AMPLE_TIME, async |conn| Ok::<_, NamedLockError>(id(conn).await)).await
         }
     });
     let of_deadpool = tokio::spawn({
         let name = name.clone();
         async move {
             let mut conn = deadpool.get().await.unwrap();
-            conn.with_named_lock(&*name, SOON, async |conn| Ok::<_, NamedLockError>(id(conn).await)).await
+            conn.with_named_lock(&*name, AMPLE_TIME, async |conn| Ok::<_, NamedLockError>(id(conn).await)).await
         }
     });
     assert_ne!(of_bb8.await.unwrap().unwrap(), of_deadpool.await.unwrap().unwrap());
@@ -57,7 +58,7 @@ async fn sections_run_in_spawned_tasks_on_connections_of_either_pool() {
 }
 
 async fn in_generic_code<C: NamedLockConnection<Db>>(conn: &mut C, name: &str) -> QueryResult<i64> {
-    conn.with_named_lock(name, SOON, async |conn| {
+    conn.with_named_lock(name, AMPLE_TIME, async |conn| {
         conn.transaction(async |conn| Ok(number(conn, "SELECT 7 AS number").await)).await
     })
     .await
@@ -65,28 +66,28 @@ async fn in_generic_code<C: NamedLockConnection<Db>>(conn: &mut C, name: &str) -
 
 #[tokio::test]
 async fn a_section_in_a_generic_function_can_borrow_its_name_and_run_a_transaction() {
-    let name = fresh("generic");
+    let name = unique_name("generic");
     assert_eq!(in_generic_code(&mut connect().await, &name).await, Ok(7));
     assert_free(&name);
 }
 
 #[tokio::test]
 async fn the_error_of_the_closure_is_returned_and_the_lock_is_free() {
-    let (name, mut conn) = (fresh("failed"), connect().await);
-    let outcome = conn.with_named_lock(&*name, SOON, async |_| Err::<(), _>(Error::NotFound)).await;
+    let (name, mut conn) = (unique_name("failed"), connect().await);
+    let outcome = conn.with_named_lock(&*name, AMPLE_TIME, async |_| Err::<(), _>(Error::NotFound)).await;
     assert_eq!(outcome, Err(Error::NotFound));
     assert_free(&name);
 }
 
 #[tokio::test]
 async fn a_panic_of_the_closure_releases_the_lock_and_is_resumed() {
-    let name = fresh("panicked");
+    let name = unique_name("panicked");
     let task = tokio::spawn({
         let name = name.clone();
         async move {
             let mut conn = connect().await;
-            let section =
-                conn.with_named_lock(&*name, SOON, async |_| -> Result<(), NamedLockError> { panic_on_purpose() });
+            let section = conn
+                .with_named_lock(&*name, AMPLE_TIME, async |_| -> Result<(), NamedLockError> { panic_on_purpose() });
             section.await
         }
     });
@@ -97,7 +98,7 @@ async fn a_panic_of_the_closure_releases_the_lock_and_is_resumed() {
 
 #[tokio::test]
 async fn a_lock_that_is_held_elsewhere_times_out_and_its_holder_is_named() {
-    let (name, mut conn) = (fresh("busy"), connect().await);
+    let (name, mut conn) = (unique_name("busy"), connect().await);
     let elsewhere = hold_elsewhere(&name);
     for timeout in [Duration::ZERO, Duration::from_millis(300), Duration::from_secs(1)] {
         let start = Instant::now();
@@ -115,12 +116,12 @@ async fn a_lock_that_is_held_elsewhere_times_out_and_its_holder_is_named() {
 
 #[tokio::test]
 async fn a_transaction_is_committed_before_the_release_and_rolled_back_for_an_error() {
-    let (name, table, mut conn) = (fresh("transaction"), fresh("rows"), connect().await);
+    let (name, table, mut conn) = (unique_name("transaction"), unique_name("rows"), connect().await);
     conn.batch_execute(&format!("CREATE TABLE {table} (n INT)")).await.unwrap();
     let count = format!("SELECT COUNT(*) AS number FROM {table}");
     let insert = format!("INSERT INTO {table} VALUES (1)");
     let outcome = conn
-        .with_named_lock_transaction(&*name, SOON, async |conn| {
+        .with_named_lock_transaction(&*name, AMPLE_TIME, async |conn| {
             sql_query(&insert).execute(conn).await?;
             Err::<(), _>(Error::NotFound)
         })
@@ -128,7 +129,7 @@ async fn a_transaction_is_committed_before_the_release_and_rolled_back_for_an_er
     assert_eq!(outcome, Err(Error::NotFound));
     assert_eq!(number(&mut conn, &count).await, 0);
     let outcome =
-        conn.with_named_lock_transaction(&*name, SOON, async |conn| sql_query(&insert).execute(conn).await).await;
+        conn.with_named_lock_transaction(&*name, AMPLE_TIME, async |conn| sql_query(&insert).execute(conn).await).await;
     assert_eq!(outcome, Ok(1));
     assert_eq!(number(&mut connect().await, &count).await, 1);
     conn.batch_execute(&format!("DROP TABLE {table}")).await.unwrap();
@@ -136,19 +137,19 @@ async fn a_transaction_is_committed_before_the_release_and_rolled_back_for_an_er
 
 #[tokio::test]
 async fn a_transaction_left_open_is_rolled_back_and_reported() {
-    let (name, mut conn) = (fresh("left_open"), connect().await);
+    let (name, mut conn) = (unique_name("left_open"), connect().await);
     let lock = NamedLock::new(&*name).unwrap();
     let outcome = lock.run(&mut conn, async |conn| Ok(begin(conn).await?)).await;
     assert!(matches!(outcome, Err(NamedLockError::TransactionLeftOpen { depth: Some(1), .. })), "{outcome:?}");
     assert_free(&name);
-    conn.with_named_lock(&*name, SOON, async |_| Ok::<_, NamedLockError>(())).await.unwrap();
+    conn.with_named_lock(&*name, AMPLE_TIME, async |_| Ok::<_, NamedLockError>(())).await.unwrap();
 }
 
 #[tokio::test]
 async fn a_section_whose_session_is_killed_is_lost() {
-    let (name, mut conn) = (fresh("killed"), connect().await);
+    let (name, mut conn) = (unique_name("killed"), connect().await);
     let outcome = conn
-        .with_named_lock(&*name, SOON, async |conn| {
+        .with_named_lock(&*name, AMPLE_TIME, async |conn| {
             kill(id(conn).await);
             Ok::<_, NamedLockError>(())
         })
@@ -159,7 +160,7 @@ async fn a_section_whose_session_is_killed_is_lost() {
 
 #[tokio::test]
 async fn a_section_over_the_same_lock_is_refused_unless_it_is_reentrant() {
-    let (name, mut conn) = (fresh("nested"), connect().await);
+    let (name, mut conn) = (unique_name("nested"), connect().await);
     let lock = NamedLock::new(&*name).unwrap();
     lock.run(&mut conn, async |conn| {
         let refused = lock.run(conn, async |_| Ok::<_, NamedLockError>(())).await;
@@ -175,7 +176,7 @@ async fn a_section_over_the_same_lock_is_refused_unless_it_is_reentrant() {
 
 #[tokio::test]
 async fn several_locks_are_held_together() {
-    let (names, mut conn) = ([fresh("b"), fresh("a")], connect().await);
+    let (names, mut conn) = ([unique_name("b"), unique_name("a")], connect().await);
     let lock = NamedLock::all_of(names.clone()).unwrap();
     lock.run(&mut conn, async |conn| {
         let id = id(conn).await;
@@ -189,7 +190,7 @@ async fn several_locks_are_held_together() {
 
 #[tokio::test]
 async fn a_section_returns_its_value_and_a_lost_error_if_the_closure_releases_the_lock_with_raw_sql() {
-    let (name, mut conn) = (fresh("by_hand"), connect().await);
+    let (name, mut conn) = (unique_name("by_hand"), connect().await);
     let section = NamedLock::new(&*name)
         .unwrap()
         .section(&mut conn, async |conn| number(conn, &format!("SELECT RELEASE_LOCK('{name}') AS number")).await);
@@ -201,7 +202,7 @@ async fn a_section_returns_its_value_and_a_lost_error_if_the_closure_releases_th
 #[tokio::test]
 async fn an_idle_session_is_kept_alive_while_the_closure_computes() {
     // The idle limit is long because pings may be seconds late on a busy machine.
-    let (name, limit, mut conn) = (fresh("idle"), Duration::from_secs(6), connect().await);
+    let (name, limit, mut conn) = (unique_name("idle"), Duration::from_secs(6), connect().await);
     let lock = NamedLock::new(&*name).unwrap().idle_limit(limit);
     let kept = lock.run(&mut conn, async |conn| {
         let pings = Duration::from_millis(200);
@@ -225,9 +226,9 @@ async fn an_idle_session_is_kept_alive_while_the_closure_computes() {
 
 #[tokio::test]
 async fn cancelling_a_computation_between_two_pings_keeps_the_lock_and_the_session() {
-    let (name, mut conn) = (fresh("between_pings"), connect().await);
+    let (name, mut conn) = (unique_name("between_pings"), connect().await);
     let own = id(&mut conn).await;
-    let section = conn.with_named_lock(&*name, SOON, async |conn| {
+    let section = conn.with_named_lock(&*name, AMPLE_TIME, async |conn| {
         let has_response = AtomicBool::new(false);
         {
             let computing = conn.keep_alive_while(Duration::from_millis(10), async |watch| {
@@ -251,17 +252,19 @@ async fn cancelling_a_computation_between_two_pings_keeps_the_lock_and_the_sessi
         Ok::<_, NamedLockError>(())
     });
     section.await.unwrap();
-    conn.with_named_lock(&*name, SOON, async |_| Ok::<_, NamedLockError>(())).await.expect("a healthy connection");
+    conn.with_named_lock(&*name, AMPLE_TIME, async |_| Ok::<_, NamedLockError>(()))
+        .await
+        .expect("a healthy connection");
     assert_eq!(id(&mut conn).await, own);
 }
 
 #[tokio::test]
 async fn an_invalid_name_is_refused_and_the_connection_stays_usable() {
     let mut conn = connect().await;
-    let outcome = conn.with_named_lock("", SOON, async |_| Ok::<_, NamedLockError>(())).await;
+    let outcome = conn.with_named_lock("", AMPLE_TIME, async |_| Ok::<_, NamedLockError>(())).await;
     assert!(matches!(outcome, Err(NamedLockError::InvalidName(_))), "{outcome:?}");
     assert_eq!(number(&mut conn, "SELECT 3 AS number").await, 3);
-    let section = conn.with_named_lock(fresh("asked"), SOON, async |conn| {
+    let section = conn.with_named_lock(unique_name("asked"), AMPLE_TIME, async |conn| {
         let checked = conn.still_holds("").await;
         assert!(matches!(checked, Err(NamedLockError::InvalidName(_))), "{checked:?}");
         Ok::<_, NamedLockError>(())
@@ -275,10 +278,10 @@ fn panics_before_its_future<C>(_: &mut C) -> Ready<QueryResult<()>> {
 
 #[tokio::test]
 async fn a_panic_before_the_closure_returns_its_future_releases_the_lock_and_keeps_the_session() {
-    let (name, mut conn) = (fresh("called"), connect().await);
+    let (name, mut conn) = (unique_name("called"), connect().await);
     let before = id(&mut conn).await;
     {
-        let mut section = pin!(conn.with_named_lock(&*name, SOON, panics_before_its_future));
+        let mut section = pin!(conn.with_named_lock(&*name, AMPLE_TIME, panics_before_its_future));
         let panicked = poll_fn(|cx| match catch_unwind(AssertUnwindSafe(|| section.as_mut().poll(cx))) {
             Ok(poll) => poll.map(|_| false),
             Err(_) => Poll::Ready(true),
@@ -286,6 +289,6 @@ async fn a_panic_before_the_closure_returns_its_future_releases_the_lock_and_kee
         assert!(panicked.await);
     }
     assert_free(&name);
-    let after = conn.with_named_lock(&*name, SOON, async |conn| Ok::<_, NamedLockError>(id(conn).await)).await;
+    let after = conn.with_named_lock(&*name, AMPLE_TIME, async |conn| Ok::<_, NamedLockError>(id(conn).await)).await;
     assert_eq!(after.unwrap(), before);
 }

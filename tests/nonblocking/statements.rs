@@ -8,8 +8,8 @@ use diesel_named_lock::{
 };
 use testkit::{
     backend::Db,
+    common::{AMPLE_TIME, assert_free_soon, unique_name},
     nonblocking::{Number, bb8_of, connect, deadpool_of, table},
-    world::{SOON, assert_free_soon, fresh},
 };
 
 use crate::storm::{
@@ -71,8 +71,8 @@ async fn check_response<C: NamedLockConnection<Db>>(conn: &mut C) -> Result<(), 
 }
 
 async fn drop_statements<S: Source>(source: S) {
-    let (name, table) = (fresh("statements"), table(&mut connect().await).await);
-    let lock = NamedLock::new(&*name).unwrap().timeout(SOON);
+    let (name, table) = (unique_name("statements"), table(&mut connect().await).await);
+    let lock = NamedLock::new(&*name).unwrap().timeout(AMPLE_TIME);
     let (mut dropped_count, mut lost_count) = (0, 0);
     for _ in 0..SECTIONS {
         let mut conn = source.get().await;

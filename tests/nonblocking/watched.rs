@@ -9,9 +9,9 @@ use diesel_named_lock::{
 };
 use testkit::{
     backend::AsyncDbConnection,
+    common::{AMPLE_TIME, assert_free, assert_free_soon, holder, kill, server, unique_name, wait_until},
     nonblocking::{LONG, bb8_of, connect, until},
     proxy::Proxy,
-    world::{SOON, assert_free, assert_free_soon, fresh, holder, kill, server, wait_until},
 };
 use tokio::time::timeout;
 
@@ -24,7 +24,7 @@ async fn acquire(name: &str, idle_limit: Duration) -> NamedLockGuard<AsyncDbConn
 #[tokio::test]
 async fn a_watched_guard_keeps_its_lock_beyond_its_idle_limit() {
     // The idle limit is long because pings may be seconds late on a busy machine.
-    let (name, limit) = (fresh("kept"), Duration::from_secs(6));
+    let (name, limit) = (unique_name("kept"), Duration::from_secs(6));
     let watched = acquire(&name, limit).await.keep_alive(Duration::from_millis(300)).await.unwrap();
     assert!(timeout(limit + limit / 3, watched.lost()).await.is_err(), "it is not lost");
     assert!(!watched.is_lost() && watched.lost_for().is_none());
@@ -35,10 +35,10 @@ async fn a_watched_guard_keeps_its_lock_beyond_its_idle_limit() {
 
 #[tokio::test]
 async fn a_watched_guard_detects_a_killed_session_and_its_release_returns_lost() {
-    let name = fresh("killed");
+    let name = unique_name("killed");
     let watched = acquire(&name, LONG).await.keep_alive(PING_INTERVAL).await.unwrap();
     kill(watched.connection_id().get());
-    timeout(SOON, watched.lost()).await.expect("the loss is noticed");
+    timeout(AMPLE_TIME, watched.lost()).await.expect("the loss is noticed");
     assert!(watched.is_lost() && watched.lost_for().is_some());
     let error = watched.into_guard().await.release().await.map(drop).unwrap_err().error;
     assert!(matches!(error, NamedLockError::Lost { .. }), "{error:?}");
@@ -46,7 +46,7 @@ async fn a_watched_guard_detects_a_killed_session_and_its_release_returns_lost()
 
 #[tokio::test]
 async fn a_network_partition_counts_as_a_loss_once_the_idle_limit_may_have_expired() {
-    let (name, proxy) = (fresh("silent"), Proxy::to(server()));
+    let (name, proxy) = (unique_name("silent"), Proxy::to(server()));
     // Without `prefer_socket=false`, the driver would switch to the server's Unix socket and bypass the proxy.
     let url = format!("{}?prefer_socket=false", proxy.url());
     let conn = AsyncDbConnection::establish(&url).await.unwrap();
@@ -62,7 +62,7 @@ async fn a_network_partition_counts_as_a_loss_once_the_idle_limit_may_have_expir
 
 #[tokio::test]
 async fn a_guard_whose_runtime_was_blocked_for_the_idle_limit_is_lost() {
-    let (name, limit) = (fresh("blocked"), Duration::from_secs(5));
+    let (name, limit) = (unique_name("blocked"), Duration::from_secs(5));
     let (watched, start) = (acquire(&name, limit).await.keep_alive(limit / 2).await.unwrap(), Instant::now());
     until("the response to the first ping", || start.elapsed() > watched.silent_for() || watched.is_lost()).await;
     wait_until("the silence to count as a loss", || watched.is_lost());
@@ -72,7 +72,7 @@ async fn a_guard_whose_runtime_was_blocked_for_the_idle_limit_is_lost() {
 
 #[tokio::test]
 async fn a_zero_or_too_long_interval_is_refused_and_the_guard_is_returned() {
-    let name = fresh("interval");
+    let name = unique_name("interval");
     let guard = acquire(&name, LONG).await;
     let guard = match guard.keep_alive(Duration::ZERO).await {
         Err(error @ KeepAliveError::InvalidInterval { longest: None, .. }) => error.into_guard(),
@@ -87,7 +87,7 @@ async fn a_zero_or_too_long_interval_is_refused_and_the_guard_is_returned() {
 
 #[tokio::test]
 async fn a_watched_guard_that_is_dropped_frees_its_lock() {
-    let name = fresh("dropped");
+    let name = unique_name("dropped");
     let watched = acquire(&name, LONG).await.keep_alive(PING_INTERVAL).await.unwrap();
     drop(watched);
     tokio::task::spawn_blocking(move || assert_free_soon(&name)).await.unwrap();
@@ -95,7 +95,7 @@ async fn a_watched_guard_that_is_dropped_frees_its_lock() {
 
 #[tokio::test]
 async fn a_pooled_guard_can_be_kept_alive() {
-    let (name, locks) = (fresh("pooled"), NamedLockPool::new(bb8_of(1).await));
+    let (name, locks) = (unique_name("pooled"), NamedLockPool::new(bb8_of(1).await));
     let guard = locks.acquire(&NamedLock::new(&*name).unwrap()).await.unwrap();
     let watched = guard.keep_alive(PING_INTERVAL).await.unwrap();
     assert!(timeout(4 * PING_INTERVAL, watched.lost()).await.is_err());

@@ -6,8 +6,8 @@ use diesel::QueryResult;
 use diesel_named_lock::{NamedLockError, nonblocking::NamedLock};
 use testkit::{
     backend::AsyncDbConnection,
+    common::{assert_free, holder, panic_on_purpose, unique_name},
     nonblocking::*,
-    world::{assert_free, fresh, holder, panic_on_purpose},
 };
 use tokio::sync::Mutex;
 
@@ -18,7 +18,7 @@ fn first(shop: &mut Shop) -> &mut AsyncDbConnection {
 }
 
 async fn shop() -> (Shop, NamedLock, String) {
-    let name = fresh("within");
+    let name = unique_name("within");
     (Shop(vec![connect().await, connect().await]), NamedLock::new(&name).unwrap(), name)
 }
 
@@ -51,7 +51,7 @@ async fn a_transaction_left_open_and_a_swapped_connection_are_reported() {
 async fn a_cancelled_section_frees_the_lock_while_the_outer_value_lives() {
     let (mut shop, lock, name) = shop().await;
     let section = lock.run_within(&mut shop, first, async |_| pending::<QueryResult<()>>().await);
-    drop_once(section, "the grant", || holder(&name).is_some()).await;
+    drop_when(section, "the grant", || holder(&name).is_some()).await;
     until("the lock to be free", || holder(&name).is_none()).await;
 }
 

@@ -13,10 +13,10 @@ use diesel_named_lock::{
 
 use testkit::{
     backend::DbConnection,
+    common::*,
     hooks::before_statement,
     interrupting::{ATTEMPTS, InterruptingProxy},
     round_trips::session_status,
-    world::*,
 };
 
 use crate::fixture::*;
@@ -29,7 +29,7 @@ fn break_lock_kills_and_returns_the_holder_whose_section_is_then_lost() {
     let section = std::thread::spawn({
         let name = name.clone();
         move || {
-            connect().with_named_lock(&name, SOON, |conn| {
+            connect().with_named_lock(&name, AMPLE_TIME, |conn| {
                 entered.send(id(conn)).unwrap();
                 is_broken.recv().unwrap();
                 Ok::<_, NamedLockError>(())
@@ -64,7 +64,7 @@ fn kill_holder_kills_a_session_only_if_it_still_holds_the_lock() {
 #[test]
 fn the_transaction_of_a_killed_holder_is_rolled_back_before_the_lock_is_free() {
     let (name, _) = scoped("uncommitted");
-    let (table, mut elsewhere) = (fresh("broken"), hold_elsewhere(name.as_str()));
+    let (table, mut elsewhere) = (unique_name("broken"), hold_elsewhere(name.as_str()));
     elsewhere.conn.batch_execute(&format!("CREATE TABLE {table} (n INT) ENGINE = InnoDB")).unwrap();
     begin(&mut elsewhere.conn).unwrap();
     elsewhere.conn.batch_execute(&format!("INSERT INTO {table} VALUES (1)")).unwrap();
@@ -107,7 +107,7 @@ fn the_next_waiter_gets_the_lock_and_is_not_killed() {
 #[test]
 fn no_session_is_killed_for_a_free_lock() {
     let (name, _) = scoped("free");
-    let bystander = hold_elsewhere(&fresh("bystander"));
+    let bystander = hold_elsewhere(&unique_name("bystander"));
     assert_eq!(break_lock(&mut operator(), &name).unwrap(), None);
     assert!(is_alive(bystander.id));
 }

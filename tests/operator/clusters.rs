@@ -15,7 +15,7 @@ use testkit::{
         group::{Mode, start_group},
         replicas::{primary_and_replicas, promote},
     },
-    world::*,
+    common::*,
 };
 
 use crate::report::*;
@@ -35,7 +35,7 @@ fn a_replica_is_reported_as_a_danger_and_grants_a_lock_that_is_held_on_the_prima
 #[test]
 fn a_promotion_frees_no_lock_and_a_section_on_the_demoted_primary_still_succeeds() {
     let [primary, replica] = primary_and_replicas();
-    let (mut on_replica, taken_before) = (connect_to(&replica), fresh("taken_before"));
+    let (mut on_replica, taken_before) = (connect_to(&replica), unique_name("taken_before"));
     assert_eq!(get_lock(&mut on_replica, &taken_before, 0), Some(1));
 
     let election = |server: &Server| {
@@ -44,16 +44,16 @@ fn a_promotion_frees_no_lock_and_a_section_on_the_demoted_primary_still_succeeds
         let idle_limit = std::time::Duration::from_secs(3600);
         LeaderElection::new("demoted:leader", move || DbConnection::establish(&url)).unwrap().idle_limit(idle_limit)
     };
-    let leader = election(&primary).campaign(SOON).unwrap();
-    let name = fresh("demoted");
-    let outcome = connect_to(&primary).with_named_lock(&name, SOON, |_| {
+    let leader = election(&primary).campaign(AMPLE_TIME).unwrap();
+    let name = unique_name("demoted");
+    let outcome = connect_to(&primary).with_named_lock(&name, AMPLE_TIME, |_| {
         connect_to(&primary).batch_execute("SET GLOBAL read_only = ON").unwrap();
         promote(&replica);
         assert_eq!(get_lock(&mut connect_to(&replica), &name, 0), Some(1), "the new primary grants it, too");
         Ok::<_, NamedLockError>(())
     });
     outcome.expect("nobody told the session");
-    let second = election(&replica).campaign(SOON).unwrap();
+    let second = election(&replica).campaign(AMPLE_TIME).unwrap();
     assert!(second.is_leader() && leader.is_leader(), "nobody told the first one");
     leader.resign().expect("it had the lock of its own server");
     assert_eq!(release_lock(&mut on_replica, &taken_before), Some(1), "it was still held");

@@ -10,7 +10,7 @@ use diesel_named_lock::{
 };
 use test_server::Server;
 
-use testkit::{backend::DbConnection, clusters::connect_to, world::*};
+use testkit::{backend::DbConnection, clusters::connect_to, common::*};
 
 use crate::fixture::*;
 
@@ -61,7 +61,7 @@ fn waiters(family: &LockFamily) -> Vec<u64> {
 #[test]
 fn permits_are_listed_with_their_holders_the_first_in_line_and_the_other_waiters() {
     let server = with_performance_schema();
-    let (mut conn, name) = (connect_to(server), fresh("Mail"));
+    let (mut conn, name) = (connect_to(server), unique_name("Mail"));
     let permits = Permits::new(&name, 3).unwrap();
     let (one, one_guard) = hold(server, permits.permit());
     let (two, two_guard) = hold(server, permits.permits(2).unwrap());
@@ -91,7 +91,7 @@ fn permits_are_listed_with_their_holders_the_first_in_line_and_the_other_waiters
 #[test]
 fn an_exclusive_holder_is_listed_once_with_its_waiters() {
     let server = with_performance_schema();
-    let (mut conn, name) = (connect_to(server), fresh("index"));
+    let (mut conn, name) = (connect_to(server), unique_name("index"));
     let lock = SharedLock::new(&name).unwrap();
     let (alone, guard) = hold(server, lock.exclusive());
     let (waiter, thread) = spawn_section(server, &lock.shared());
@@ -111,7 +111,7 @@ fn an_exclusive_holder_is_listed_once_with_its_waiters() {
 #[test]
 fn a_waiting_exclusive_section_is_listed_as_first_in_line_with_the_slots_it_already_holds() {
     let server = with_performance_schema();
-    let (mut conn, name) = (connect_to(server), fresh("writer"));
+    let (mut conn, name) = (connect_to(server), unique_name("writer"));
     let lock = SharedLock::new(&name).unwrap();
     let (one, one_guard) = hold(server, lock.shared());
     let (two, two_guard) = hold(server, lock.shared());
@@ -140,7 +140,7 @@ fn the_first_in_line_is_identified_even_if_the_server_does_not_report_the_locks_
     if lacks_plugin() {
         return skip_without(PLUGIN);
     }
-    let (mut conn, name) = (operator(), fresh("unassigned"));
+    let (mut conn, name) = (operator(), unique_name("unassigned"));
     let permits = Permits::new(&name, 1).unwrap();
     let (holder, guard) = hold(server(), permits.permit());
     let (first, first_thread) = spawn_section(server(), &permits.permit());
@@ -171,7 +171,7 @@ fn the_first_in_line_is_identified_even_if_the_server_does_not_report_the_locks_
 
 #[test]
 fn breaking_the_listed_lock_of_a_holder_kills_only_that_holder() {
-    let (mut conn, name) = (operator(), fresh("broken"));
+    let (mut conn, name) = (operator(), unique_name("broken"));
     let permits = Permits::new(&name, 2).unwrap();
     let (one, one_guard) = hold(server(), permits.permit());
     let (two, two_guard) = hold(server(), permits.permit());
@@ -193,7 +193,7 @@ fn breaking_the_listed_lock_of_a_holder_kills_only_that_holder() {
 
 #[test]
 fn a_lock_whose_name_only_resembles_a_permit_or_shared_lock_is_not_grouped() {
-    let (mut conn, scope) = (operator(), fresh("similar"));
+    let (mut conn, scope) = (operator(), unique_name("similar"));
     let names = ["order#1", "a:permit#x", "a:permit#0", "a:permit#65", "a:permit", "a:shared#01"];
     let names = names.map(|name| format!("{scope}:{name}"));
     for name in &names {
@@ -207,7 +207,7 @@ fn a_lock_whose_name_only_resembles_a_permit_or_shared_lock_is_not_grouped() {
 
 #[test]
 fn holders_needs_no_privilege_and_excludes_the_first_in_line() {
-    let (mut conn, name) = (connect_as(&fresh("nobody"), &[]), fresh("asked"));
+    let (mut conn, name) = (connect_as(&unique_name("nobody"), &[]), unique_name("asked"));
     let permits = Permits::new(&name, 3).unwrap();
     let mut holder_ids = |lock: &NamedLock| -> Vec<u64> {
         lock.holders(&mut conn).unwrap().iter().map(|holder| holder.connection_id.get()).collect()

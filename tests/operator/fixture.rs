@@ -13,7 +13,7 @@ use diesel_named_lock::{
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use test_server::Server;
 
-use testkit::{backend::DbConnection, clusters::start, world::*};
+use testkit::{backend::DbConnection, clusters::start, common::*};
 
 /// Enables the listing of locks on the shared server. Returns `true` if the server is a MariaDB on which the
 /// `metadata_lock_info` plugin can't be installed. The Performance Schema is enabled instead in that case.
@@ -68,7 +68,7 @@ pub fn reconnect_as(account: &str) -> DbConnection {
 
 /// Creates a unique scope, and returns the lock `name` in that scope together with the scope.
 pub fn scoped(name: &str) -> (LockName, String) {
-    let scope = fresh("scope");
+    let scope = unique_name("scope");
     (LockName::scoped(&scope, name).unwrap(), scope)
 }
 

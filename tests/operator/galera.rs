@@ -10,7 +10,7 @@ use test_server::galera_library;
 use testkit::{
     backend::DbConnection,
     clusters::{connect_to, galera::Cluster},
-    world::*,
+    common::*,
 };
 
 use crate::report::*;
@@ -65,11 +65,11 @@ fn a_galera_node_that_loses_its_majority_in_a_section_keeps_no_lock() {
     // Run three nested sections, each on its own connection. No pool closes these connections afterwards, so the
     // sections themselves must free their locks.
     let (mut plain, mut left_open, mut committing) = (connect(), connect(), connect());
-    let outcome = plain.with_named_lock("plain", SOON, |_| {
-        let outcome = left_open.with_named_lock("left_open", SOON, |conn| {
+    let outcome = plain.with_named_lock("plain", AMPLE_TIME, |_| {
+        let outcome = left_open.with_named_lock("left_open", AMPLE_TIME, |conn| {
             begin(conn)?;
             write(conn, "left_open");
-            let outcome = committing.with_named_lock_transaction("committing", SOON, |conn| {
+            let outcome = committing.with_named_lock_transaction("committing", AMPLE_TIME, |conn| {
                 write(conn, "committing");
                 cluster.isolate_the_first();
                 Ok::<_, NamedLockError>(())

@@ -13,7 +13,7 @@ use testkit::{
         group::{Mode, start_group, switch_over_to},
         kill_9, stop,
     },
-    world::*,
+    common::*,
 };
 
 use crate::report::*;
@@ -33,7 +33,7 @@ fn two_members_of_a_group_both_grant_the_same_lock_even_if_one_has_failed() {
 
     // Make replication fail on the second member, by inserting a row there before the first member inserts the same
     // row.
-    let table = fresh("in_conflict");
+    let table = unique_name("in_conflict");
     on_first.batch_execute(&format!("CREATE TABLE test.{table} (n INT PRIMARY KEY)")).unwrap();
     let insert = format!("INSERT INTO test.{table} VALUES (1)");
     wait_until("the second to have the row", || {
@@ -59,8 +59,8 @@ fn a_primary_is_reported_as_a_danger_after_demotion_loss_of_majority_or_leaving_
     assert_both_grant(&mut connect_to(&servers[0]), &mut connect_to(&servers[1]));
 
     // A section on the old primary does not notice a switchover, as `docs/deployments.md` warns.
-    let name = fresh("demoted");
-    let outcome = connect_to(&servers[0]).with_named_lock(&name, SOON, |_| {
+    let name = unique_name("demoted");
+    let outcome = connect_to(&servers[0]).with_named_lock(&name, AMPLE_TIME, |_| {
         switch_over_to(&servers[1]);
         assert_eq!(get_lock(&mut connect_to(&servers[1]), &name, 0), Some(1), "the new primary grants it, too");
         Ok::<_, NamedLockError>(())

@@ -5,7 +5,7 @@ use std::{thread, time::Duration};
 
 use diesel_named_lock::{NamedLockError, NamedLockExt};
 
-use testkit::world::*;
+use testkit::common::*;
 
 use crate::proxies::*;
 
@@ -25,10 +25,10 @@ fn haproxy() -> Option<Proxy> {
 #[test]
 fn behind_haproxy_a_section_that_is_idle_for_longer_than_its_timeout_is_lost() {
     let Some(proxy) = haproxy() else { return skip_without("HAProxy") };
-    let name = fresh("idle");
+    let name = unique_name("idle");
     let mut conn = proxy.connect();
     let own = id(&mut conn);
-    let outcome = conn.with_named_lock(&name, SOON, |_| {
+    let outcome = conn.with_named_lock(&name, AMPLE_TIME, |_| {
         wait_until("the session to be cut", || !is_alive(own));
         Ok::<_, NamedLockError>(())
     });
@@ -39,8 +39,8 @@ fn behind_haproxy_a_section_that_is_idle_for_longer_than_its_timeout_is_lost() {
 #[test]
 fn behind_haproxy_keep_alive_while_keeps_the_lock() {
     let Some(proxy) = haproxy() else { return skip_without("HAProxy") };
-    let name = fresh("kept_alive");
-    let outcome: Result<_, NamedLockError> = proxy.connect().with_named_lock(&name, SOON, |conn| {
+    let name = unique_name("kept_alive");
+    let outcome: Result<_, NamedLockError> = proxy.connect().with_named_lock(&name, AMPLE_TIME, |conn| {
         Ok(conn.keep_alive_while(IDLE / 12, |watch| {
             thread::sleep(IDLE * 3 / 2);
             watch.is_lost()
@@ -54,11 +54,11 @@ fn behind_haproxy_keep_alive_while_keeps_the_lock() {
 #[test]
 fn behind_haproxy_a_wait_longer_than_its_timeout_returns_broken_and_leaves_no_waiter() {
     let Some(proxy) = haproxy() else { return skip_without("HAProxy") };
-    let name = fresh("waiting");
+    let name = unique_name("waiting");
     let mut conn = proxy.connect();
     let own = id(&mut conn);
     let elsewhere = hold_elsewhere(&name);
-    let outcome = conn.with_named_lock(&name, SOON, |_| Ok::<_, NamedLockError>(()));
+    let outcome = conn.with_named_lock(&name, AMPLE_TIME, |_| Ok::<_, NamedLockError>(()));
     assert!(matches!(outcome, Err(NamedLockError::Broken { .. })), "{outcome:?}");
     // The server checks only once per second whether a waiting client is still connected.
     wait_until("the waiting session to be gone", || !is_alive(own));

@@ -18,8 +18,8 @@ use diesel_named_lock::{
 use testkit::{
     backend::DbConnection,
     clusters::{connect_to, start},
+    common::*,
     hooks::Interruptions,
-    world::*,
 };
 
 use crate::fixture::*;
@@ -49,7 +49,7 @@ fn repeat_under_kill_query(
         let _stop_killer = scopeguard::guard((), |()| is_done.store(true, Ordering::Relaxed));
         while start.elapsed() < MIN_DURATION
             || (!responded && start.elapsed() < PATIENCE)
-            || interruptions.are_awaited()
+            || interruptions.should_keep_trying()
         {
             responded |= query(conn);
         }

@@ -8,7 +8,7 @@ use diesel_named_lock::{
     operator::{LockState, named_locks},
 };
 
-use testkit::{backend::DbConnection, clusters::connect_to, world::*};
+use testkit::{backend::DbConnection, clusters::connect_to, common::*};
 
 use crate::fixture::*;
 
@@ -29,7 +29,7 @@ fn a_held_lock_is_listed_with_its_holder() {
     assert_eq!(holder.user.as_deref(), Some("root"));
     assert_eq!(holder.host.as_deref(), Some("localhost"));
     assert_eq!(holder.database.as_deref(), Some("test"));
-    assert!(holder.state_for.is_some_and(|idle| idle < SOON), "{holder}");
+    assert!(holder.state_for.is_some_and(|idle| idle < AMPLE_TIME), "{holder}");
 }
 
 #[test]
@@ -58,7 +58,7 @@ fn a_lock_held_by_the_listing_session_is_listed() {
 
 #[test]
 fn names_with_special_characters_are_listed_unchanged() {
-    let scope = fresh("odd");
+    let scope = unique_name("odd");
     let names = ["it's", "100%_", "ä ö", "a\\b", "`;--"].map(|name| LockName::scoped(&scope, name).unwrap());
     let mut conn = operator();
     for name in &names {
@@ -74,7 +74,7 @@ fn names_with_special_characters_are_listed_unchanged() {
 
 #[test]
 fn the_list_is_filtered_by_prefix_and_by_scope_ignoring_case() {
-    let scope = fresh("Filter");
+    let scope = unique_name("Filter");
     let mut conn = operator();
     for name in ["Import-1", "import-2", "export"] {
         get_lock(&mut conn, &format!("{scope}:{name}"), 0);
@@ -94,7 +94,7 @@ fn the_list_is_filtered_by_prefix_and_by_scope_ignoring_case() {
 #[test]
 fn waiters_are_listed_in_the_order_in_which_they_get_the_lock() {
     let server = with_performance_schema();
-    let (name, ran) = (LockName::new(fresh("queue")).unwrap(), RunOrder::default());
+    let (name, ran) = (LockName::new(unique_name("queue")).unwrap(), RunOrder::default());
     let mut holding = connect_to(server);
     get_lock(&mut holding, name.as_str(), 0);
 
@@ -134,7 +134,7 @@ fn waiters_are_listed_as_unassigned_if_the_server_does_not_report_their_lock() {
     if is_mysql() {
         return skip("MariaDB"); // MySQL always reports which lock a session waits for.
     }
-    let (name, ran) = (LockName::new(fresh("unassigned_waiters")).unwrap(), RunOrder::default());
+    let (name, ran) = (LockName::new(unique_name("unassigned_waiters")).unwrap(), RunOrder::default());
     let holding = hold_elsewhere(name.as_str());
     let mut waiting = connect();
     let waiter = id(&mut waiting);
@@ -175,7 +175,7 @@ fn the_hold_time_is_listed_if_mariadbs_plugin_reports_it() {
         // A new statement of the holder must not reset the hold time.
         elsewhere.conn.batch_execute("SELECT 1").unwrap();
         assert!(held_for() > Some(Duration::from_millis(100)));
-        assert!(held_for() < Some(SOON));
+        assert!(held_for() < Some(AMPLE_TIME));
     }
 }
 

@@ -11,12 +11,12 @@ use diesel_named_lock::{
 };
 use testkit::{
     backend::{AsyncDbConnection, Db},
+    common::{self, AMPLE_TIME, assert_free_soon, hold_elsewhere, is_mysql, server, unique_name, wait_until_waiting},
     interrupting::InterruptingProxy,
     nonblocking::{
         bb8_of, connect, id, number,
-        polling::{connect_slowly_to, connect_to, is_marked, polled},
+        polling::{connect_for_polling, connect_to, is_marked_broken, poll_at_most},
     },
-    world::{self, SOON, assert_free_soon, fresh, hold_elsewhere, is_mysql, server, wait_until_waiting},
 };
 use tokio::time::timeout;
 
@@ -27,7 +27,7 @@ async fn operator() -> AsyncDbConnection {
 }
 
 fn lock_name(what: &str) -> LockName {
-    LockName::new(fresh(what)).unwrap()
+    LockName::new(unique_name(what)).unwrap()
 }
 
 /// This function is generic, and is called in a spawned task, to check that `is_free` and `holder` compile in such
@@ -58,12 +58,12 @@ async fn locks_are_listed_with_their_holders_and_waiters() {
     let waiter = id(&mut waiting).await;
     let section = tokio::spawn({
         let name = name.clone();
-        async move { waiting.with_named_lock(name, SOON, async |_| Ok::<_, NamedLockError>(())).await }
+        async move { waiting.with_named_lock(name, AMPLE_TIME, async |_| Ok::<_, NamedLockError>(())).await }
     });
     tokio::task::spawn_blocking(move || wait_until_waiting(waiter)).await.unwrap();
     // Poll, because the server briefly interrupts a wait once per second to check that the client is still connected.
     // During that check, the session is not listed as waiting.
-    let is_listed = timeout(SOON, async {
+    let is_listed = timeout(AMPLE_TIME, async {
         loop {
             let list = named_locks(&mut conn).await.unwrap();
             let lock = list.with_prefix(name.as_str()).next().expect("the lock");
@@ -84,7 +84,7 @@ async fn break_lock_kills_the_holder_whose_section_is_then_lost() {
     assert_eq!(break_lock(&mut conn, &name).await.unwrap(), None);
     let mut holding = connect().await;
     let held_by = id(&mut holding).await;
-    let section = holding.with_named_lock(&name, SOON, async |holding| {
+    let section = holding.with_named_lock(&name, AMPLE_TIME, async |holding| {
         let own = break_lock(holding, &name).await;
         assert!(matches!(own, Err(OperatorError::HeldHere { .. })), "{own:?}");
         let killed = break_lock(&mut conn, &name).await.unwrap().expect("a holder");
@@ -100,14 +100,14 @@ async fn break_lock_kills_the_holder_whose_section_is_then_lost() {
 async fn the_server_report_equals_that_of_a_blocking_connection() {
     let report = server_report(&mut connect().await).await.unwrap();
     assert_eq!(report.product, if is_mysql() { Product::MySql } else { Product::MariaDb });
-    assert_eq!(report, diesel_named_lock::operator::server_report(&mut world::connect()).unwrap());
+    assert_eq!(report, diesel_named_lock::operator::server_report(&mut common::connect()).unwrap());
 }
 
 /// On async connections, Diesel gives the server's "denied" errors the kind `Unknown`, so the crate must recognize a
 /// missing privilege by the server's error number.
 #[tokio::test]
 async fn a_missing_privilege_returns_denied_with_a_grant_statement() {
-    let (name, user, mut conn) = (lock_name("denied"), fresh("u"), operator().await);
+    let (name, user, mut conn) = (lock_name("denied"), unique_name("u"), operator().await);
     let elsewhere = hold_elsewhere(name.as_str());
     let create = format!("CREATE USER {user}@'%' IDENTIFIED BY 'x'");
     for statement in [create, format!("GRANT SELECT ON test.* TO {user}@'%'")] {
@@ -141,10 +141,10 @@ async fn dropping_named_locks_at_any_await_marks_the_connection_as_broken() {
     let (name, mut dropped) = (lock_name("dropped"), 0);
     for polls in 1.. {
         drop(operator().await);
-        let mut conn = connect_slowly_to(server().tcp_url()).await;
-        let list = polled(polls, named_locks(&mut conn)).await;
-        assert_eq!(is_marked(&mut conn), list.is_none());
-        let section = conn.with_named_lock(&name, SOON, async |_| Ok::<_, NamedLockError>(())).await;
+        let mut conn = connect_for_polling(server().tcp_url()).await;
+        let list = poll_at_most(polls, named_locks(&mut conn)).await;
+        assert_eq!(is_marked_broken(&mut conn), list.is_none());
+        let section = conn.with_named_lock(&name, AMPLE_TIME, async |_| Ok::<_, NamedLockError>(())).await;
         if let Some(list) = list {
             list.unwrap();
             section.unwrap();
@@ -160,8 +160,8 @@ async fn dropping_named_locks_at_any_await_marks_the_connection_as_broken() {
 /// response for its own.
 #[tokio::test]
 async fn is_free_and_named_locks_fail_on_a_connection_with_an_unread_response() {
-    let (name, mut conn) = (lock_name("out_of_step"), connect_slowly_to(server().tcp_url()).await);
-    assert_eq!(polled(1, number(&mut conn, "SELECT 7 AS number")).await, None);
+    let (name, mut conn) = (lock_name("out_of_step"), connect_for_polling(server().tcp_url()).await);
+    assert_eq!(poll_at_most(1, number(&mut conn, "SELECT 7 AS number")).await, None);
     let (free, listed) = (is_free(&mut conn, &name).await, named_locks(&mut conn).await);
     assert!(free.is_err() && listed.is_err(), "{free:?}, {listed:?}");
 }

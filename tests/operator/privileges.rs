@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use diesel::connection::{Connection, InstrumentationEvent, SimpleConnection};
 use diesel_named_lock::operator::{OperatorError, break_lock, named_locks};
 
-use testkit::world::*;
+use testkit::common::*;
 
 use crate::fixture::*;
 
@@ -24,7 +24,7 @@ fn listing_without_the_privilege_fails_with_a_grant_statement_that_fixes_it() {
     if lacks_plugin() {
         return skip_without(PLUGIN);
     }
-    let account = fresh("o'x@y");
+    let account = unique_name("o'x@y");
     let mut conn = connect_as(&account, &[]);
     let (name, _) = scoped("unseen");
     let _elsewhere = hold_elsewhere(name.as_str());
@@ -39,7 +39,7 @@ fn listing_without_the_privilege_fails_with_a_grant_statement_that_fixes_it() {
 
 #[test]
 fn one_lock_can_be_queried_without_any_privilege() {
-    let mut conn = connect_as(&fresh("nobody"), &[]);
+    let mut conn = connect_as(&unique_name("nobody"), &[]);
     let (name, _) = scoped("asked");
     let elsewhere = hold_elsewhere(name.as_str());
     assert!(!name.is_free(&mut conn).unwrap());
@@ -49,9 +49,9 @@ fn one_lock_can_be_queried_without_any_privilege() {
 
 #[test]
 fn breaking_without_the_privilege_fails_with_a_grant_statement_that_fixes_it() {
-    let (account, (name, _)) = (fresh("weak"), scoped("unbroken"));
+    let (account, (name, _)) = (unique_name("weak"), scoped("unbroken"));
     let mut conn = connect_as(&account, &[]);
-    let mut holding = connect_as(&fresh("app"), &[]);
+    let mut holding = connect_as(&unique_name("app"), &[]);
     get_lock(&mut holding, name.as_str(), 0);
     let own = id(&mut holding);
 
@@ -70,7 +70,7 @@ fn breaking_without_the_privilege_fails_with_a_grant_statement_that_fixes_it() {
 
 #[test]
 fn break_lock_returns_none_if_the_holder_releases_the_lock_after_a_denied_kill() {
-    let (mut conn, mut holding) = (connect_as(&fresh("weak"), &[]), connect_as(&fresh("app"), &[]));
+    let (mut conn, mut holding) = (connect_as(&unique_name("weak"), &[]), connect_as(&unique_name("app"), &[]));
     let (name, _) = scoped("released");
     get_lock(&mut holding, name.as_str(), 0);
     let (own, released) = (id(&mut holding), name.clone());
@@ -94,7 +94,7 @@ fn a_denied_kill_of_a_system_user_session_names_that_privilege() {
         true => "CONNECTION_ADMIN ON *.*",
         false => "CONNECTION ADMIN ON *.*",
     };
-    let mut conn = connect_as(&fresh("admin"), &[right]);
+    let mut conn = connect_as(&unique_name("admin"), &[right]);
     let (name, _) = scoped("system");
     let elsewhere = hold_elsewhere(name.as_str());
     match break_lock(&mut conn, &name) {
@@ -108,7 +108,7 @@ fn a_denied_kill_of_a_system_user_session_names_that_privilege() {
 
 #[test]
 fn sessions_of_the_same_account_can_be_killed_without_any_privilege() {
-    let account = fresh("self");
+    let account = unique_name("self");
     let mut conn = connect_as(&account, &[]);
     let (name, _) = scoped("same");
     let mut holding = reconnect_as(&account);

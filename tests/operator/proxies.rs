@@ -11,7 +11,7 @@ use diesel::prelude::*;
 use tempfile::TempDir;
 use url::Url;
 
-use testkit::{backend::DbConnection, clusters::low_port, world::*};
+use testkit::{backend::DbConnection, clusters::reserve_port, common::*};
 
 /// A proxy process in front of a server. The proxy exits when the test process ends, even if the test process is
 /// killed.
@@ -26,7 +26,7 @@ impl Proxy {
     /// a temporary folder, and returns the content of the configuration file.
     pub fn start(program: &str, configuration: impl Fn(u16, &Path) -> String) -> Option<Self> {
         let unpacked = proxies_folder()?;
-        let (port, folder) = (low_port(), tempfile::tempdir().expect("a folder"));
+        let (port, folder) = (reserve_port(), tempfile::tempdir().expect("a folder"));
         let file = folder.path().join("proxy.conf");
         fs::write(&file, configuration(port, folder.path())).expect("a configuration");
         let option = if program == "haproxy" { "-f" } else { "-c" };

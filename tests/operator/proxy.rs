@@ -21,7 +21,7 @@ use test_server::Server;
 use testkit::{
     backend::DbConnection,
     clusters::{connect_to, replicas::primary_and_replicas},
-    world::*,
+    common::*,
 };
 
 use crate::report::assert_finding;
@@ -112,7 +112,7 @@ fn a_proxy_that_switches_sessions_between_statements_is_reported_as_a_danger() {
 
 #[test]
 fn a_permit_that_a_proxy_acquires_in_another_session_does_not_stay_held() {
-    let (name, mut conn) = (fresh("elsewhere"), connect_through([server(); 2], |sql| sql.contains("SLEEP(")));
+    let (name, mut conn) = (unique_name("elsewhere"), connect_through([server(); 2], |sql| sql.contains("SLEEP(")));
     let refused = Permits::new(&name, 2).unwrap().permits(2).unwrap().run(&mut conn, |_| Ok::<_, NamedLockError>(()));
     assert!(matches!(refused, Err(NamedLockError::Broken { .. })), "{refused:?}");
     ["1", "2", "wait"].iter().for_each(|slot| assert_free_soon(&format!("{name}:permit#{slot}")));
@@ -135,11 +135,11 @@ mod clusters {
         let table = include_str!("../../migrations/00000000000001-namedlock_create_named_lock_fences/up.sql");
         connect_to(&servers[0]).batch_execute(table).unwrap();
         for route in [is_read, is_read_without_lock] {
-            let (mut conn, name) = (connect_through(servers.each_ref(), route), fresh("split"));
+            let (mut conn, name) = (connect_through(servers.each_ref(), route), unique_name("split"));
             // Leave a `LAST_INSERT_ID` in the replica's session. `next_token` must not mistake that stale value for a
             // token.
             number(&mut conn, "SELECT LAST_INSERT_ID(7) AS number");
-            let error = conn.with_named_lock(&name, SOON, |conn| fence::next_token(conn, &name)).unwrap_err();
+            let error = conn.with_named_lock(&name, AMPLE_TIME, |conn| fence::next_token(conn, &name)).unwrap_err();
             assert!(error.to_string().contains("proxy"), "{error}");
             assert_finding(&server_report(&mut conn).unwrap(), Topic::Proxy, Severity::Danger, "several servers");
         }

@@ -11,7 +11,7 @@ use diesel_named_lock::{
 
 use testkit::{
     clusters::{connect_to, start},
-    world::*,
+    common::*,
 };
 
 use crate::fixture::*;
@@ -107,7 +107,7 @@ fn a_small_server_thread_pool_is_reported_but_suffices_for_a_named_lock_pool() {
     let connections = Pool::builder().max_size(8).build(Manager::new(server.url())).unwrap();
     let locks = NamedLockPool::new(connections);
     let section = || {
-        locks.with_named_lock("few-threads", SOON, |conn| {
+        locks.with_named_lock("few-threads", AMPLE_TIME, |conn| {
             number(conn, "SELECT SLEEP(0.02) AS number");
             Ok::<_, NamedLockError>(())
         })
@@ -120,7 +120,7 @@ fn a_small_server_thread_pool_is_reported_but_suffices_for_a_named_lock_pool() {
 
 #[test]
 fn a_missing_privilege_for_the_replica_check_is_reported_with_a_grant_statement() {
-    let account = fresh("blind");
+    let account = unique_name("blind");
     let report = server_report(&mut connect_as(&account, &[])).unwrap();
     assert_finding(&report, Topic::Replica, Severity::Warning, "GRANT ");
     let advice = &findings_on(&report, Topic::Replica)[0].advice;

@@ -13,7 +13,7 @@ use diesel_named_lock::{
     operator::{Severity, Topic, server_report},
 };
 
-use testkit::world::*;
+use testkit::common::*;
 
 use crate::{proxies::*, report::assert_finding};
 
@@ -51,7 +51,7 @@ fn behind_mysql_router_an_expired_fractional_timeout_returns_broken_and_whole_se
         return skip("MySQL");
     }
     let Some(router) = router("", "") else { return skip_without("MySQL Router") };
-    let name = fresh("fraction");
+    let name = unique_name("fraction");
     let _elsewhere = hold_elsewhere(&name);
     let wait = |timeout| router.connect().with_named_lock(&name, timeout, |_| Ok::<_, NamedLockError>(()));
     // The crate first tries to acquire without waiting. If the timeout expired during that attempt, no statement would
@@ -72,12 +72,12 @@ fn behind_mysql_router_with_connection_sharing_each_client_keeps_its_own_session
     let Some(router) = router("connection_sharing=1\nconnection_sharing_delay=0", pool) else {
         return skip_without("MySQL Router");
     };
-    let name = fresh("shared");
+    let name = unique_name("shared");
     let inside = AtomicU32::new(0);
     let sections = || {
         let mut conn = router.connect();
         for _ in 0..20 {
-            let outcome = conn.with_named_lock(&name, SOON, |conn| {
+            let outcome = conn.with_named_lock(&name, AMPLE_TIME, |conn| {
                 assert_eq!(inside.fetch_add(1, Ordering::SeqCst), 0, "alone");
                 conn.batch_execute("DO 1").expect("a statement that may be shared");
                 assert_eq!(holder(&name), Some(id(conn)));
@@ -110,7 +110,7 @@ fn the_pool_of_mysql_router_keeps_the_lock_of_a_client_that_closes_while_it_hold
     const IDLE: Duration = Duration::from_secs(2);
     let pool = format!("[connection_pool]\nmax_idle_server_connections=8\nidle_timeout={}\n", IDLE.as_secs());
     let Some(router) = router("", &pool) else { return skip_without("MySQL Router") };
-    let name = fresh("pooled");
+    let name = unique_name("pooled");
     let mut conn = router.connect();
     assert_eq!(get_lock(&mut conn, &name, 0), Some(1));
     let closed = Instant::now();

@@ -8,7 +8,7 @@ use diesel_named_lock::{
 
 use testkit::{
     clusters::{connect_to, start},
-    world::*,
+    common::*,
 };
 
 use crate::fixture::*;
@@ -21,7 +21,7 @@ fn a_disabled_lock_list_is_reported_with_the_statement_that_enables_it() {
     }
     let server = start(&[]);
     let mut conn = connect_to(&server);
-    let name = LockName::new(fresh("unlisted")).unwrap();
+    let name = LockName::new(unique_name("unlisted")).unwrap();
     let switches: &[&str] = match is_mysql() {
         true => &[
             "UPDATE performance_schema.setup_instruments SET ENABLED = 'NO' WHERE NAME = 'wait/lock/metadata/sql/mdl'",
@@ -62,7 +62,7 @@ fn a_lock_acquired_before_listing_was_enabled_is_seen_by_mariadbs_plugin_but_not
         "UPDATE performance_schema.setup_instruments SET ENABLED = @on WHERE NAME = 'wait/lock/metadata/sql/mdl'";
     let server = start(&[]);
     let mut conn = connect_to(&server);
-    let name = LockName::new(fresh("before")).unwrap();
+    let name = LockName::new(unique_name("before")).unwrap();
     conn.batch_execute(&format!("SET @on = 'NO'; {INSTRUMENT}")).unwrap();
     get_lock(&mut conn, name.as_str(), 0);
     let switch_on = if is_mysql() { INSTRUMENT } else { "INSTALL SONAME 'metadata_lock_info'" };

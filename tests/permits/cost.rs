@@ -6,8 +6,8 @@ use diesel_named_lock::{NamedLock, permits::SharedLock};
 
 use testkit::{
     backend::DbConnection,
-    round_trips::{last_statement, round_trips_of},
-    world::*,
+    common::*,
+    round_trips::{round_trips_of, statement_counter},
 };
 
 use crate::fixture::*;
@@ -20,7 +20,7 @@ fn round_trips(conn: &mut DbConnection, lock: &NamedLock) -> (i64, i64) {
 
 #[test]
 fn a_free_permit_costs_two_round_trips_and_each_further_permit_adds_one() {
-    let (mut conn, name) = (connect(), fresh("cost"));
+    let (mut conn, name) = (connect(), unique_name("cost"));
     for count in [1, 3, 64] {
         assert_eq!(round_trips(&mut conn, &permits(&name, count).permit()), (2, 0), "{count}");
     }
@@ -32,7 +32,7 @@ fn a_free_permit_costs_two_round_trips_and_each_further_permit_adds_one() {
 
 #[test]
 fn a_shared_section_costs_two_round_trips_and_an_exclusive_one_fourteen() {
-    let (mut conn, name) = (connect(), fresh("shared_cost"));
+    let (mut conn, name) = (connect(), unique_name("shared_cost"));
     let lock = SharedLock::new(&*name).unwrap();
     assert_eq!(round_trips(&mut conn, &lock.shared()), (2, 0));
     assert_eq!(round_trips(&mut conn, &lock.exclusive()), (14, 0));
@@ -40,7 +40,7 @@ fn a_shared_section_costs_two_round_trips_and_an_exclusive_one_fourteen() {
 
 #[test]
 fn a_reentrant_exclusive_section_costs_fifteen_round_trips_or_two_if_nested() {
-    let (mut conn, name) = (connect(), fresh("reentrant_cost"));
+    let (mut conn, name) = (connect(), unique_name("reentrant_cost"));
     let exclusive = SharedLock::new(&*name).unwrap().exclusive();
     let reentrant = exclusive.clone().reentrant();
     assert_eq!(round_trips(&mut conn, &reentrant), (15, 0));
@@ -56,23 +56,23 @@ fn a_reentrant_exclusive_section_costs_fifteen_round_trips_or_two_if_nested() {
 /// server and send nothing.
 #[test]
 fn only_the_first_waiter_polls_and_at_a_bounded_rate() {
-    let name = fresh("polls");
+    let name = unique_name("polls");
     let holding = hold(permits(&name, 1).permit());
     let head = start_as_head(permits(&name, 1).permit().timeout(LONG), &turnstile(&name));
     let behind = start(permits(&name, 1).permit().timeout(LONG));
     wait_until_waiting(behind.id);
-    let waits_since = last_statement(behind.id);
-    let first = last_statement(head.id);
+    let waits_since = statement_counter(behind.id);
+    let first = statement_counter(head.id);
     // By the twelfth poll, the pause between polls has grown to its maximum of 50 ms.
-    wait_until("the first in line to ask again and again", || last_statement(head.id) >= first + 12);
-    let (start, before) = (Instant::now(), last_statement(head.id));
+    wait_until("the first in line to ask again and again", || statement_counter(head.id) >= first + 12);
+    let (start, before) = (Instant::now(), statement_counter(head.id));
     number(&mut connect(), "SELECT SLEEP(1) AS number");
-    let (after, pauses) = (last_statement(head.id), start.elapsed().as_millis() / 50);
+    let (after, pauses) = (statement_counter(head.id), start.elapsed().as_millis() / 50);
     // Check the upper bounds only on MySQL. MariaDB's counter also includes the statements of other sessions, such as
     // those of other tests.
     if is_mysql() {
         assert!(after - before <= pauses as i64 + 1, "{} statements in {pauses} pauses", after - before);
-        assert_eq!(last_statement(behind.id), waits_since);
+        assert_eq!(statement_counter(behind.id), waits_since);
     }
     holding.end().unwrap();
     head.outcome().0.unwrap();

@@ -8,7 +8,7 @@ use std::{
 
 use diesel_named_lock::{NamedLock, NamedLockError, permits::Permits};
 
-use testkit::{backend::DbConnection, world::*};
+use testkit::{backend::DbConnection, common::*};
 
 pub type Outcome<T> = Result<T, NamedLockError>;
 

@@ -9,14 +9,14 @@ use std::{
 
 use diesel_named_lock::{NamedLock, NamedLockError};
 
-use testkit::{backend::DbConnection, world::*};
+use testkit::{backend::DbConnection, common::*};
 
 use crate::fixture::*;
 
 #[test]
 fn as_many_sections_as_there_are_permits_run_at_once_and_no_more() {
     const COUNT: u32 = 3;
-    let name = fresh("at_once");
+    let name = unique_name("at_once");
     let (running, most, runs) = (AtomicU32::new(0), AtomicU32::new(0), AtomicU32::new(0));
     thread::scope(|scope| {
         for _ in 0..8 {
@@ -43,7 +43,7 @@ fn as_many_sections_as_there_are_permits_run_at_once_and_no_more() {
 
 #[test]
 fn a_section_gets_the_first_free_permit_and_releases_the_turnstile() {
-    let name = fresh("first_free");
+    let name = unique_name("first_free");
     let permit = || permits(&name, 3).permit();
     let (one, two) = (hold(permit()), hold(permit()));
     assert_eq!([1, 2, 3].map(|number| holder(&slot(&name, number))), [Some(one.id), Some(two.id), None]);
@@ -58,7 +58,7 @@ fn a_section_gets_the_first_free_permit_and_releases_the_turnstile() {
 
 #[test]
 fn a_permit_is_free_after_an_error_an_open_transaction_or_a_panic() {
-    let (pool, name) = (pool_of_one(), fresh("ways_out"));
+    let (pool, name) = (pool_of_one(), unique_name("ways_out"));
     let permit = permits(&name, 1).permit().no_wait();
     let mut conn = pool.get().unwrap();
     let outcome: Outcome<()> = permit.run(&mut conn, |_| Err(diesel::result::Error::NotFound.into()));
@@ -78,7 +78,7 @@ fn a_permit_is_free_after_an_error_an_open_transaction_or_a_panic() {
 
 #[test]
 fn a_permit_whose_session_is_killed_is_free_at_once_and_its_section_is_lost() {
-    let name = fresh("killed");
+    let name = unique_name("killed");
     let holding = hold(permits(&name, 1).permit());
     kill(holding.id);
     assert_free_soon(&slot(&name, 1));
@@ -92,7 +92,7 @@ fn a_permit_whose_session_is_killed_is_free_at_once_and_its_section_is_lost() {
 
 #[test]
 fn a_guard_holds_a_permit_and_reports_its_slot() {
-    let name = fresh("guard");
+    let name = unique_name("guard");
     let first = hold(permits(&name, 2).permit());
     let mut guard = permits(&name, 2).permit().acquire(connect()).unwrap();
     assert_eq!(guard.names()[0].as_str(), slot(&name, 2));
@@ -105,7 +105,7 @@ fn a_guard_holds_a_permit_and_reports_its_slot() {
 
 #[test]
 fn a_permit_supports_idle_limits_reentrancy_and_transactions() {
-    let (mut conn, name) = (connect(), fresh("options"));
+    let (mut conn, name) = (connect(), unique_name("options"));
     let permit = permits(&name, 1).permit();
     let limited = permit.clone().idle_limit(Duration::from_secs(7));
     let timeout: Outcome<_> =
@@ -124,7 +124,7 @@ fn a_permit_supports_idle_limits_reentrancy_and_transactions() {
 
 #[test]
 fn a_permit_does_not_conflict_with_a_named_lock_of_the_same_name() {
-    let (mut conn, name) = (connect(), fresh("another"));
+    let (mut conn, name) = (connect(), unique_name("another"));
     let outcome: Outcome<Outcome<()>> =
         permits(&name, 1).permit().run(&mut conn, |conn| Ok(NamedLock::new(&name)?.no_wait().run(conn, |_| Ok(()))));
     outcome.unwrap().unwrap();

@@ -16,12 +16,12 @@ use diesel_named_lock::{
     pool::{HandleLockEvent, HeldEvent, NamedLockPool, WaitedEvent},
 };
 
-use testkit::world::*;
+use testkit::common::*;
 
 use crate::fixture::*;
 
 fn locks(size: u32) -> NamedLockPool<Manager> {
-    let pool = Pool::builder().max_size(size).connection_timeout(SOON).build(Manager::new(server().url()));
+    let pool = Pool::builder().max_size(size).connection_timeout(AMPLE_TIME).build(Manager::new(server().url()));
     NamedLockPool::new(pool.unwrap())
 }
 
@@ -33,7 +33,7 @@ fn connections_in_use(locks: &NamedLockPool<Manager>) -> u32 {
 #[test]
 fn as_many_threads_as_there_are_permits_run_at_once_and_no_more() {
     const COUNT: u32 = 3;
-    let (locks, name) = (locks(8), fresh("pool"));
+    let (locks, name) = (locks(8), unique_name("pool"));
     let permit = permits(&name, COUNT).permit().timeout(LONG);
     let (running, most, runs) = (AtomicU32::new(0), AtomicU32::new(0), AtomicU32::new(0));
     thread::scope(|scope| {
@@ -60,7 +60,7 @@ fn as_many_threads_as_there_are_permits_run_at_once_and_no_more() {
 
 #[test]
 fn all_waiting_threads_together_use_one_connection() {
-    let (locks, name) = (locks(8), fresh("one_connection"));
+    let (locks, name) = (locks(8), unique_name("one_connection"));
     let permit = permits(&name, 2).permit().timeout(LONG);
     let (one, two) = (locks.acquire(&permit).unwrap(), locks.acquire(&permit).unwrap());
     thread::scope(|scope| {
@@ -83,7 +83,7 @@ fn concurrent_no_wait_threads_all_get_a_permit_if_there_are_enough() {
     const COUNT: u32 = 6;
     let (locks, start) = (locks(COUNT), Barrier::new(COUNT as usize));
     for _ in 0..10 {
-        let permit = permits(&fresh("no_wait"), COUNT).permit();
+        let permit = permits(&unique_name("no_wait"), COUNT).permit();
         thread::scope(|scope| {
             let guards: Vec<_> = (0..COUNT)
                 .map(|_| {
@@ -101,7 +101,7 @@ fn concurrent_no_wait_threads_all_get_a_permit_if_there_are_enough() {
 
 #[test]
 fn a_guard_of_a_pool_leaves_the_other_permits_to_other_threads() {
-    let (locks, name) = (locks(4), fresh("guards"));
+    let (locks, name) = (locks(4), unique_name("guards"));
     let permit = permits(&name, 2).permit().no_wait();
     let (one, two) = (locks.acquire(&permit).unwrap(), locks.acquire(&permit).unwrap());
     assert_eq!([&one, &two].map(|guard| guard.names()[0].to_string()), [slot(&name, 1), slot(&name, 2)]);
@@ -114,7 +114,7 @@ fn a_guard_of_a_pool_leaves_the_other_permits_to_other_threads() {
 
 #[test]
 fn shared_sections_run_concurrently_and_a_waiting_writer_runs_before_a_later_reader() {
-    let (locks, name) = (locks(4), fresh("shared"));
+    let (locks, name) = (locks(4), unique_name("shared"));
     let lock = SharedLock::new(&*name).unwrap();
     let common_name = LockName::new(format!("{name}:shared")).unwrap();
     let (one, two) = (locks.acquire(&lock.shared()).unwrap(), locks.acquire(&lock.shared()).unwrap());
@@ -158,7 +158,7 @@ impl HandleLockEvent for EventCounts {
 
 #[test]
 fn events_report_the_common_name_of_the_permits_instead_of_a_slot() {
-    let (counts, name) = (Arc::new(EventCounts::default()), fresh("events"));
+    let (counts, name) = (Arc::new(EventCounts::default()), unique_name("events"));
     let locks = NamedLockPool::builder(pool_of_one()).event_handler(Box::new(counts.clone())).build();
     locks.run(&permits(&name, 3).permit(), |_| Outcome::Ok(())).unwrap();
     assert_eq!(counts.0.load(Ordering::SeqCst), 101);

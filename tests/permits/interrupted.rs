@@ -6,15 +6,15 @@ use diesel_named_lock::{NamedLock, NamedLockError, permits::SharedLock};
 
 use testkit::{
     backend::DbConnection,
+    common::*,
     interrupting::{ATTEMPTS, InterruptingProxy},
-    world::*,
 };
 
 use crate::fixture::*;
 
 #[test]
 fn kill_query_during_a_wait_returns_interrupted_and_keeps_the_session() {
-    let name = fresh("kill_query");
+    let name = unique_name("kill_query");
     let holding = hold(permits(&name, 1).permit());
     let head = start_as_head(permits(&name, 1).permit().timeout(LONG), &turnstile(&name));
     let behind = start(permits(&name, 1).permit().timeout(LONG));
@@ -56,7 +56,7 @@ fn interrupt_each(lock: &NamedLock, statements: &[&str], is_expected: impl Fn(&O
 
 #[test]
 fn an_interrupted_acquire_fails_and_an_interrupted_release_succeeds_and_both_keep_the_session() {
-    let name = fresh("interrupted");
+    let name = unique_name("interrupted");
     let is_interrupted = |outcome: &Outcome<()>| matches!(outcome, Err(NamedLockError::Interrupted { .. }));
     let lock = SharedLock::new(&*name).unwrap();
     for lock in [permits(&name, 2).permit(), permits(&name, 2).permits(2).unwrap(), lock.shared()] {
@@ -71,7 +71,7 @@ fn an_interrupted_acquire_fails_and_an_interrupted_release_succeeds_and_both_kee
 
 #[test]
 fn a_session_is_killed_if_the_query_for_its_slots_keeps_failing() {
-    let name = fresh("unasked");
+    let name = unique_name("unasked");
     let lock = SharedLock::new(&*name).unwrap();
     // A re-entrant reader queries which slot the outer reader holds. A writer queries whether its session already holds
     // a slot. Interrupt each of these queries.

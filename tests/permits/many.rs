@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use diesel_named_lock::NamedLockError;
 
-use testkit::world::*;
+use testkit::common::*;
 
 use crate::fixture::*;
 
 #[test]
 fn a_section_holds_several_permits_and_leaves_the_rest_to_others() {
-    let name = fresh("several");
+    let name = unique_name("several");
     let two = hold(permits(&name, 3).permits(2).unwrap());
     assert_eq!([1, 2].map(|number| holder(&slot(&name, number))), [Some(two.id); 2]);
     assert_eq!(holder(&turnstile(&name)), None);
@@ -23,7 +23,7 @@ fn a_section_holds_several_permits_and_leaves_the_rest_to_others() {
 
 #[test]
 fn one_section_can_hold_all_permits() {
-    let name = fresh("all");
+    let name = unique_name("all");
     let all = hold(permits(&name, 64).permits(64).unwrap());
     assert_eq!(permits(&name, 64).permit().try_run(&mut connect(), |_| Outcome::Ok(())).unwrap(), None);
     all.end().unwrap();
@@ -33,7 +33,7 @@ fn one_section_can_hold_all_permits() {
 /// While a section waits for its second permit, it keeps its first permit, so that no later section can take it.
 #[test]
 fn a_section_that_needs_several_permits_is_not_starved() {
-    let name = fresh("not_starved");
+    let name = unique_name("not_starved");
     let (one, two) = (hold(permits(&name, 2).permit()), hold(permits(&name, 2).permit()));
     let both = start_as_head(permits(&name, 2).permits(2).unwrap().timeout(LONG), &turnstile(&name));
     one.end().unwrap();
@@ -46,7 +46,7 @@ fn a_section_that_needs_several_permits_is_not_starved() {
 
 #[test]
 fn a_section_that_does_not_get_all_of_its_permits_keeps_none() {
-    let name = fresh("none");
+    let name = unique_name("none");
     let one = hold(permits(&name, 3).permit());
     for millis in [0, 120] {
         let mut conn = connect();

@@ -27,8 +27,8 @@ use tokio::{
 
 use testkit::{
     backend::AsyncDbConnection,
-    nonblocking::{drop_once, until},
-    world::*,
+    common::*,
+    nonblocking::{drop_when, until},
 };
 
 use crate::fixture::*;
@@ -52,7 +52,7 @@ fn permit(name: &str, count: u32) -> NamedLock {
 
 #[test]
 fn as_many_tasks_as_there_are_permits_run_at_once_and_no_more() {
-    let name = fresh("tasks");
+    let name = unique_name("tasks");
     runtime().block_on(async {
         static RUNNING: AtomicU32 = AtomicU32::new(0);
         static MOST: AtomicU32 = AtomicU32::new(0);
@@ -63,7 +63,7 @@ fn as_many_tasks_as_there_are_permits_run_at_once_and_no_more() {
             RUNNING.fetch_sub(1, Ordering::SeqCst);
             Ok(())
         }
-        let pool = bb8::Pool::<AsyncDbConnection>::builder().max_size(6).connection_timeout(SOON);
+        let pool = bb8::Pool::<AsyncDbConnection>::builder().max_size(6).connection_timeout(AMPLE_TIME);
         let locks =
             NamedLockPool::new(pool.build(AsyncDieselConnectionManager::new(server().tcp_url())).await.unwrap());
         let mut tasks = JoinSet::new();
@@ -90,7 +90,7 @@ fn as_many_tasks_as_there_are_permits_run_at_once_and_no_more() {
 
 #[test]
 fn shared_guards_coexist_and_exclude_an_exclusive_section() {
-    let name = fresh("async_shared");
+    let name = unique_name("async_shared");
     runtime().block_on(async {
         let lock = SharedLock::new(&*name).unwrap();
         let (one, two) = (lock.shared().acquire(connect().await).await, lock.shared().acquire(connect().await).await);
@@ -106,16 +106,16 @@ fn shared_guards_coexist_and_exclude_an_exclusive_section() {
 /// Drops three sections: one that waits for the turnstile, one that holds the turnstile, and one that holds a permit.
 #[test]
 fn a_dropped_section_frees_the_turnstile_and_its_permit() {
-    let name = fresh("dropped");
+    let name = unique_name("dropped");
     let (holding, permit) = (hold(permits(&name, 1).permit()), permit(&name, 1));
     runtime().block_on(async {
         let (mut first, mut second, mut third) = (connect().await, connect().await, connect().await);
         let [first_id, second_id, third_id] = [id(&mut first).await, id(&mut second).await, id(&mut third).await];
         {
             let mut head = Box::pin(permit.run(&mut first, async |_| Outcome::Ok(())));
-            drop_once(&mut head, "it is first in line", || holder(&turnstile(&name)) == Some(first_id)).await;
+            drop_when(&mut head, "it is first in line", || holder(&turnstile(&name)) == Some(first_id)).await;
             let behind = permit.run(&mut second, async |_| Outcome::Ok(()));
-            drop_once(behind, "it is in line", || is_in_state(second_id, "User lock")).await;
+            drop_when(behind, "it is in line", || is_in_state(second_id, "User lock")).await;
         }
         wait_until("the turnstile to be free", || holder(&turnstile(&name)).is_none());
         tokio::task::spawn_blocking(move || holding.end().unwrap()).await.unwrap();
@@ -125,7 +125,7 @@ fn a_dropped_section_frees_the_turnstile_and_its_permit() {
         });
         // Drop the section only once it holds the permit. If it were dropped earlier, the server could still execute
         // its acquire after the checks below.
-        drop_once(section, "the permit is held", || holder(&slot(&name, 1)) == Some(third_id)).await;
+        drop_when(section, "the permit is held", || holder(&slot(&name, 1)) == Some(third_id)).await;
     });
     assert_free_soon(&slot(&name, 1));
     assert_all_free(&name, 1);

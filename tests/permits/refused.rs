@@ -3,13 +3,13 @@
 use diesel::{connection::SimpleConnection, prelude::*};
 use diesel_named_lock::{ConnectionId, NamedLockError, permits::SharedLock};
 
-use testkit::world::*;
+use testkit::common::*;
 
 use crate::fixture::*;
 
 #[test]
 fn a_second_permit_on_the_same_connection_is_refused_and_the_first_is_kept() {
-    let (mut conn, name) = (connect(), fresh("second"));
+    let (mut conn, name) = (connect(), unique_name("second"));
     let own = id(&mut conn);
     let outcome: Outcome<Outcome<()>> = permits(&name, 3).permit().run(&mut conn, |conn| {
         let inner = permits(&name, 3).permit().run(conn, |_| Ok(()));
@@ -27,7 +27,7 @@ fn a_second_permit_on_the_same_connection_is_refused_and_the_first_is_kept() {
 
 #[test]
 fn nesting_shared_or_exclusive_sections_of_one_lock_is_refused() {
-    let (mut conn, name) = (connect(), fresh("upgrade"));
+    let (mut conn, name) = (connect(), unique_name("upgrade"));
     let lock = SharedLock::new(&*name).unwrap();
     for (outer, inner) in [
         (lock.shared(), lock.exclusive()),
@@ -44,7 +44,7 @@ fn nesting_shared_or_exclusive_sections_of_one_lock_is_refused() {
 /// An upgrade is an exclusive section inside a shared section of the same lock.
 #[test]
 fn an_upgrade_is_refused_without_waiting_for_other_readers_or_writers() {
-    let (mut conn, name) = (connect(), fresh("upgrade_contended"));
+    let (mut conn, name) = (connect(), unique_name("upgrade_contended"));
     let lock = SharedLock::new(&*name).unwrap();
     let turnstile = format!("{name}:shared#wait");
     let reader = hold(lock.shared());
@@ -68,7 +68,7 @@ fn an_upgrade_is_refused_without_waiting_for_other_readers_or_writers() {
 
 #[test]
 fn a_section_inside_a_transaction_is_refused() {
-    let (mut conn, name) = (connect(), fresh("transaction"));
+    let (mut conn, name) = (connect(), unique_name("transaction"));
     let outcome: Outcome<()> = conn.transaction(|conn| permits(&name, 2).permit().run(conn, |_| Ok(())));
     assert!(matches!(outcome, Err(NamedLockError::OpenTransaction { .. })), "{outcome:?}");
     assert_all_free(&name, 2);
@@ -76,7 +76,7 @@ fn a_section_inside_a_transaction_is_refused() {
 
 #[test]
 fn a_session_with_a_pseudo_thread_id_is_refused_and_holds_no_permit() {
-    let (mut conn, name) = (connect(), fresh("pseudo"));
+    let (mut conn, name) = (connect(), unique_name("pseudo"));
     let own = id(&mut conn);
     conn.batch_execute("SET pseudo_thread_id = 4000000000").unwrap();
     let lock = SharedLock::new(&*name).unwrap();

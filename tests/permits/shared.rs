@@ -8,7 +8,7 @@ use std::{
 
 use diesel_named_lock::{NamedLockError, permits::SharedLock};
 
-use testkit::world::*;
+use testkit::common::*;
 
 use crate::fixture::*;
 
@@ -28,7 +28,7 @@ fn assert_all_free(name: &str) {
 
 #[test]
 fn shared_sections_run_concurrently_and_exclusive_sections_run_alone() {
-    let name = fresh("beside");
+    let name = unique_name("beside");
     // `running` counts the shared sections that are running, and is -1 while an exclusive section runs.
     let (running, most, exclusive) = (AtomicI32::new(0), AtomicI32::new(0), AtomicU32::new(0));
     let wait_for_overlap = || wait_until("two shared sections to run at once", || most.load(Ordering::SeqCst) > 1);
@@ -75,7 +75,7 @@ fn shared_sections_run_concurrently_and_exclusive_sections_run_alone() {
 
 #[test]
 fn a_writer_waits_for_earlier_readers_and_later_readers_wait_for_the_writer() {
-    let name = fresh("writer");
+    let name = unique_name("writer");
     let (one, two) = (hold(lock(&name).shared()), hold(lock(&name).shared()));
     let writer = start_as_head(lock(&name).exclusive().timeout(LONG), &shared_turnstile(&name));
     let reader = start(lock(&name).shared().timeout(LONG));
@@ -90,7 +90,7 @@ fn a_writer_waits_for_earlier_readers_and_later_readers_wait_for_the_writer() {
 
 #[test]
 fn a_timeout_names_the_lock_that_was_awaited_and_its_holder() {
-    let name = fresh("timeouts");
+    let name = unique_name("timeouts");
     let reader = hold(lock(&name).shared());
     for millis in [0, 100, 1000] {
         let timeout = Duration::from_millis(millis);
@@ -118,7 +118,7 @@ fn a_timeout_names_the_lock_that_was_awaited_and_its_holder() {
 
 #[test]
 fn a_killed_exclusive_section_frees_all_of_its_locks_and_is_lost() {
-    let name = fresh("killed");
+    let name = unique_name("killed");
     let writer = hold(lock(&name).exclusive());
     let killed = writer.id;
     kill(killed);
@@ -134,10 +134,10 @@ fn a_killed_exclusive_section_frees_all_of_its_locks_and_is_lost() {
 
 #[test]
 fn an_exclusive_guard_detects_the_loss_of_a_single_slot() {
-    let name = fresh("guard");
+    let name = unique_name("guard");
     let mut guard = lock(&name).exclusive().acquire(connect()).unwrap();
     assert!(guard.still_holds().unwrap());
-    testkit::world::release_lock(&mut *guard, &format!("{name}:shared#64"));
+    testkit::common::release_lock(&mut *guard, &format!("{name}:shared#64"));
     assert!(!guard.still_holds().unwrap());
     let error = guard.release().map(drop).unwrap_err().error;
     assert!(matches!(&error, NamedLockError::Lost { name: lost, .. } if lost.as_str().ends_with("#64")), "{error:?}");
@@ -146,7 +146,7 @@ fn an_exclusive_guard_detects_the_loss_of_a_single_slot() {
 
 #[test]
 fn a_log_line_names_ten_locks_and_counts_the_others() {
-    let name = fresh("logged");
+    let name = unique_name("logged");
     let entries = testkit::logged::logged(|| {
         lock(&name).exclusive().run(&mut connect(), |_| Outcome::Ok(())).unwrap();
     });

@@ -10,13 +10,13 @@ use diesel::connection::{Connection, InstrumentationEvent, SimpleConnection};
 use diesel_named_lock::NamedLockError;
 use log::Level;
 
-use testkit::{backend::DbConnection, hooks::before_statement, logged::logged, world::*};
+use testkit::{backend::DbConnection, common::*, hooks::before_statement, logged::logged};
 
 use crate::fixture::*;
 
 #[test]
 fn a_section_waits_until_a_permit_is_free() {
-    let name = fresh("waits");
+    let name = unique_name("waits");
     let (one, two) = (hold(permits(&name, 2).permit()), hold(permits(&name, 2).permit()));
     let waiting = start_as_head(permits(&name, 2).permit().timeout(LONG), &turnstile(&name));
     assert!(!waiting.is_finished());
@@ -28,7 +28,7 @@ fn a_section_waits_until_a_permit_is_free() {
 
 #[test]
 fn a_permit_of_a_session_that_dies_goes_to_the_next_in_line() {
-    let name = fresh("dies");
+    let name = unique_name("dies");
     let holding = hold(permits(&name, 1).permit());
     let waiting = start_as_head(permits(&name, 1).permit().timeout(LONG), &turnstile(&name));
     kill(holding.id);
@@ -38,7 +38,7 @@ fn a_permit_of_a_session_that_dies_goes_to_the_next_in_line() {
 
 #[test]
 fn sections_are_served_in_the_order_in_which_they_came() {
-    let (name, order) = (fresh("fifo"), Mutex::new(Vec::new()));
+    let (name, order) = (unique_name("fifo"), Mutex::new(Vec::new()));
     let holding = hold(permits(&name, 1).permit());
     thread::scope(|scope| {
         for number in 0..6 {
@@ -64,7 +64,7 @@ fn sections_are_served_in_the_order_in_which_they_came() {
 
 #[test]
 fn when_the_first_waiter_times_out_the_next_waiter_gets_the_turnstile() {
-    let name = fresh("head_times_out");
+    let name = unique_name("head_times_out");
     let holding = hold(permits(&name, 1).permit());
     for millis in [1, 80, 300, 1000] {
         let timeout = Duration::from_millis(millis);
@@ -109,7 +109,7 @@ fn when_the_first_waiter_times_out_the_next_waiter_gets_the_turnstile() {
 
 #[test]
 fn a_timeout_behind_the_first_waiter_names_the_turnstile_and_its_holder() {
-    let name = fresh("behind_head");
+    let name = unique_name("behind_head");
     let holding = hold(permits(&name, 1).permit());
     let head = start_as_head(permits(&name, 1).permit().timeout(LONG), &turnstile(&name));
     for millis in [0, 80, 1000] {
@@ -128,7 +128,7 @@ fn a_timeout_behind_the_first_waiter_names_the_turnstile_and_its_holder() {
 
 #[test]
 fn try_run_returns_none_only_while_no_permit_is_free() {
-    let (mut conn, name) = (connect(), fresh("no_wait"));
+    let (mut conn, name) = (connect(), unique_name("no_wait"));
     let permit = permits(&name, 1).permit();
     assert_eq!(permit.try_run(&mut conn, |_| Outcome::Ok(7)).unwrap(), Some(7));
     let holding = hold(permit.clone());
@@ -145,7 +145,7 @@ fn max_execution_time_does_not_shorten_a_wait_on_mysql() {
     if !is_mysql() {
         return skip("MySQL");
     }
-    let name = fresh("limited");
+    let name = unique_name("limited");
     let (holding, mut conn) = (hold(permits(&name, 1).permit()), connect());
     // Keep the permit held until the 15th poll. By then, each poll sleeps for much longer than the limit of 1 ms.
     conn.set_instrumentation(before_statement(15, "SLEEP(", move || holding.end().unwrap()));
@@ -159,7 +159,7 @@ fn max_execution_time_does_not_shorten_a_wait_on_mysql() {
 /// larger number allows.
 #[test]
 fn a_holder_beyond_the_configured_number_of_permits_is_logged_as_a_warning() {
-    let name = fresh("numbers");
+    let name = unique_name("numbers");
     let held: Vec<_> = (0..3).map(|_| hold(permits(&name, 3).permit())).collect();
     let entries = logged(|| {
         let outcome = permits(&name, 2).permit().try_run(&mut connect(), |_| Outcome::Ok(()));

@@ -15,7 +15,7 @@ use diesel_named_lock::{
     pool::{HandedOffEvent, HandleLockEvent, HeldEvent, LostEvent, NamedLockPool, TimedOutEvent, WaitedEvent},
 };
 
-use testkit::world::*;
+use testkit::common::*;
 
 use crate::fixture::*;
 
@@ -64,7 +64,7 @@ impl HandleLockEvent for Handler {
 
 fn locks() -> (Locks, Arc<EventLog>) {
     let event_log = Arc::new(EventLog::default());
-    let locks = NamedLockPool::builder(pool_without_ping(2)).max_hand_off_time(SOON * 10);
+    let locks = NamedLockPool::builder(pool_without_ping(2)).max_hand_off_time(AMPLE_TIME * 10);
     (locks.event_handler(Box::new(Handler(event_log.clone()))).build(), event_log)
 }
 
@@ -73,7 +73,7 @@ fn a_section_reports_a_waited_event_and_then_a_held_event() {
     let (locks, event_log) = locks();
     let name = lock_name("told");
     locks
-        .with_named_lock(&name, SOON, |_| {
+        .with_named_lock(&name, AMPLE_TIME, |_| {
             assert_eq!(event_log.all(), ["waited"]);
             Outcome::Ok(())
         })
@@ -114,7 +114,7 @@ fn max_hand_off_time_counts_from_the_grant_of_the_lock() {
     let elsewhere = hold_elsewhere(name.as_str());
     let start = Instant::now();
     thread::scope(|scope| {
-        let section = || locks.with_named_lock(&name, SOON, |_| Outcome::Ok(()));
+        let section = || locks.with_named_lock(&name, AMPLE_TIME, |_| Outcome::Ok(()));
         let sections = [scope.spawn(section), scope.spawn(section)];
         wait_until_queued(&locks, &name, 1);
         wait_until("the time for hand-offs to be over", || start.elapsed() > MAX_HAND_OFF_TIME);
@@ -141,7 +141,7 @@ fn a_timeout_is_reported() {
 fn a_lost_lock_is_reported() {
     let (locks, event_log) = locks();
     let name = lock_name("told_lost");
-    let outcome: Outcome<()> = locks.with_named_lock(&name, SOON, |conn| {
+    let outcome: Outcome<()> = locks.with_named_lock(&name, AMPLE_TIME, |conn| {
         release_lock(conn, name.as_str());
         Ok(())
     });
@@ -160,19 +160,20 @@ impl HandleLockEvent for PanicsAtHandOffs {
 
 #[test]
 fn the_next_thread_holds_the_lock_although_the_hand_off_handler_panics() {
-    let locks = NamedLockPool::builder(pool(1)).max_hand_off_time(SOON * 10);
+    let locks = NamedLockPool::builder(pool(1)).max_hand_off_time(AMPLE_TIME * 10);
     let locks = locks.event_handler(Box::new(PanicsAtHandOffs)).build();
     let name = lock_name("hand_off_panics");
     thread::scope(|scope| {
         let panics = || {
-            locks.with_named_lock(&name, SOON, |_| {
+            locks.with_named_lock(&name, AMPLE_TIME, |_| {
                 wait_until_queued(&locks, &name, 1);
                 Outcome::Ok(())
             })
         };
         let panics = scope.spawn(panics);
         wait_until("the first one to have its turn", || connections_in_use(&locks) == 1);
-        let next = locks.with_named_lock(&name, SOON, |conn| Outcome::Ok(holder(name.as_str()) == Some(id(conn))));
+        let next =
+            locks.with_named_lock(&name, AMPLE_TIME, |conn| Outcome::Ok(holder(name.as_str()) == Some(id(conn))));
         assert!(next.unwrap(), "the next one holds the lock");
         assert_eq!(panics.join().unwrap_err().downcast_ref(), Some(&"on purpose"));
     });
@@ -193,7 +194,7 @@ fn a_panicking_handler_leaves_the_lock_free_and_the_queue_usable() {
     let locks = NamedLockPool::builder(pool(1)).event_handler(Box::new(PanicsAfterWaiting)).build();
     let name = lock_name("handler_panics");
     for _ in 0..2 {
-        let section = || locks.with_named_lock(&name, SOON, |_| Outcome::Ok(()));
+        let section = || locks.with_named_lock(&name, AMPLE_TIME, |_| Outcome::Ok(()));
         let panic = std::panic::catch_unwind(std::panic::AssertUnwindSafe(section)).expect_err("it goes on");
         assert_eq!(panic.downcast_ref(), Some(&"on purpose"));
         assert_free(name.as_str());
@@ -215,7 +216,7 @@ impl HandleLockEvent for PanicsAtEveryThirdSection {
 
 #[test]
 fn a_panicking_handler_does_not_fail_earlier_unconfirmed_sections() {
-    let locks = NamedLockPool::builder(pool(1)).max_hand_off_time(SOON * 10).group_confirmation();
+    let locks = NamedLockPool::builder(pool(1)).max_hand_off_time(AMPLE_TIME * 10).group_confirmation();
     let (locks, name) =
         (locks.event_handler(Box::<PanicsAtEveryThirdSection>::default()).build(), lock_name("panic_behind"));
     for _ in 0..20 {

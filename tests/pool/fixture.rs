@@ -13,37 +13,37 @@ use std::{
 use diesel::r2d2::{ManageConnection, Pool, PooledConnection, R2D2Connection};
 use diesel_named_lock::{LockName, NamedLock, NamedLockError, pool::NamedLockPool};
 
-use testkit::{backend::DbConnection, round_trips::session_status, world::*};
+use testkit::{backend::DbConnection, common::*, round_trips::session_status};
 
 pub type Locks = NamedLockPool<Manager>;
 pub type Conn = PooledConnection<Manager>;
 pub type Outcome<T> = Result<T, NamedLockError>;
 
 pub fn pool(size: u32) -> Pool<Manager> {
-    Pool::builder().max_size(size).connection_timeout(SOON).build(Manager::new(server().url())).expect("a pool")
+    Pool::builder().max_size(size).connection_timeout(AMPLE_TIME).build(Manager::new(server().url())).expect("a pool")
 }
 
 /// Returns a pool that doesn't ping a connection at checkout. Use it for sections with a short timeout, which would
 /// fail with `NoConnection` if the ping stalled.
 pub fn pool_without_ping(size: u32) -> Pool<Manager> {
-    let builder = Pool::builder().max_size(size).test_on_check_out(false).connection_timeout(SOON);
+    let builder = Pool::builder().max_size(size).test_on_check_out(false).connection_timeout(AMPLE_TIME);
     builder.build(Manager::new(server().url())).expect("a pool")
 }
 
 /// Returns a `NamedLockPool` whose limits on hand-offs are too high for a test to reach.
 pub fn with_unlimited_hand_offs(size: u32) -> Locks {
-    NamedLockPool::builder(pool(size)).max_hand_offs(1000).max_hand_off_time(SOON * 10).build()
+    NamedLockPool::builder(pool(size)).max_hand_offs(1000).max_hand_off_time(AMPLE_TIME * 10).build()
 }
 
 /// Returns a `NamedLockPool` with group confirmation, and with limits on hand-offs that are too high for a test to
 /// reach.
 pub fn with_group_confirmation<M: ManageConnection>(pool: Pool<M>) -> NamedLockPool<M> {
-    let builder = NamedLockPool::builder(pool).max_hand_offs(1000).max_hand_off_time(SOON * 10);
+    let builder = NamedLockPool::builder(pool).max_hand_offs(1000).max_hand_off_time(AMPLE_TIME * 10);
     builder.group_confirmation().build()
 }
 
 pub fn lock_name(what: &str) -> LockName {
-    LockName::new(fresh(what)).expect("a valid name")
+    LockName::new(unique_name(what)).expect("a valid name")
 }
 
 pub fn connections_in_use(locks: &Locks) -> u32 {
@@ -77,7 +77,7 @@ pub fn run_queued<A: Send, B: Send>(
                 Ok(first(conn))
             })
         });
-        has_entered.recv_timeout(SOON).expect("the first one gets in");
+        has_entered.recv_timeout(AMPLE_TIME).expect("the first one gets in");
         let other = &other;
         let others: Vec<_> = (0..others)
             .map(|number| {
@@ -177,7 +177,7 @@ where
     M::Connection: R2D2Connection,
 {
     let quick_section = QuickSection { returned: AtomicBool::new(false) };
-    let (quick_section, lock) = (&quick_section, NamedLock::new(name).unwrap().timeout(SOON));
+    let (quick_section, lock) = (&quick_section, NamedLock::new(name).unwrap().timeout(AMPLE_TIME));
     thread::scope(|scope| {
         let first = locks.run(&lock, |_| {
             let quick = scope.spawn(|| {

@@ -23,7 +23,7 @@ use diesel_named_lock::{
 };
 use test_server::{Product, Server};
 
-use testkit::{backend::DbConnection, world::*};
+use testkit::{backend::DbConnection, common::*};
 
 use crate::fixture::*;
 
@@ -84,7 +84,7 @@ fn a_lost_session_is_also_reported_to_an_earlier_unconfirmed_section() {
         assert_free(name.as_str());
         quick.is_err()
     });
-    assert_eq!(locks.with_named_lock(&name, SOON, |_| Outcome::Ok("in")).unwrap(), "in");
+    assert_eq!(locks.with_named_lock(&name, AMPLE_TIME, |_| Outcome::Ok("in")).unwrap(), "in");
 }
 
 #[test]
@@ -110,7 +110,7 @@ fn a_section_that_queries_the_holder_during_the_release_is_not_lost() {
         let check_ins = Arc::new(CheckIns::default());
         let pool = Pool::builder()
             .max_size(2)
-            .connection_timeout(SOON)
+            .connection_timeout(AMPLE_TIME)
             .event_handler(Box::new(CheckInCounter(check_ins.clone())));
         let (locks, name) =
             (with_group_confirmation(pool.build(Manager::new(server().url())).unwrap()), lock_name("releasing"));
@@ -168,7 +168,7 @@ fn before_a_guard(
     name: &LockName,
     work: impl FnOnce(&mut Conn) -> Outcome<()> + Send,
 ) -> (Outcome<()>, PooledGuard<Manager>) {
-    let lock = NamedLock::new(name).unwrap().timeout(SOON);
+    let lock = NamedLock::new(name).unwrap().timeout(AMPLE_TIME);
     let (returned, outcome) = mpsc::channel();
     thread::scope(|scope| {
         let first = locks.run(&lock, |_| {
@@ -179,7 +179,7 @@ fn before_a_guard(
             Outcome::Ok(guard)
         });
         let guard = first.unwrap().join().unwrap().unwrap();
-        (outcome.recv_timeout(SOON).expect("it returns while the guard is held"), guard)
+        (outcome.recv_timeout(AMPLE_TIME).expect("it returns while the guard is held"), guard)
     })
 }
 
@@ -234,7 +234,7 @@ fn a_section_that_lost_its_session_does_not_wait_for_a_long_section_behind_it() 
 fn a_nested_section_does_not_wait_for_a_later_section_to_confirm_it() {
     let (locks, outer, inner) = (with_group_confirmation(pool(2)), lock_name("around"), lock_name("inside"));
     let run = |name: &LockName, work: &mut dyn FnMut()| {
-        locks.with_named_lock(name, SOON, |_| {
+        locks.with_named_lock(name, AMPLE_TIME, |_| {
             work();
             Outcome::Ok(())
         })
@@ -273,8 +273,10 @@ fn a_response_from_another_server_does_not_confirm_a_section() {
     let check_ins = Arc::new(CheckIns::default());
     let manager =
         AlternatingManager { urls: [server().url().to_owned(), elsewhere.url().to_owned()], next: AtomicU64::new(0) };
-    let pool =
-        Pool::builder().max_size(2).connection_timeout(SOON).event_handler(Box::new(CheckInCounter(check_ins.clone())));
+    let pool = Pool::builder()
+        .max_size(2)
+        .connection_timeout(AMPLE_TIME)
+        .event_handler(Box::new(CheckInCounter(check_ins.clone())));
     let (locks, name) = (with_group_confirmation(pool.build(manager).unwrap()), lock_name("another_server"));
     let own = make_next_checkout_use_first_server(&locks);
     let _same_id_session = hold_with_connection_id(&elsewhere, own, name.as_str());
@@ -374,7 +376,7 @@ fn successful_sections_never_overlap_while_holders_are_killed_at_random() {
             scope.spawn(move || {
                 while !done.load(SeqCst) {
                     let mut times = None;
-                    let outcome = locks.with_named_lock(name, SOON, |_| {
+                    let outcome = locks.with_named_lock(name, AMPLE_TIME, |_| {
                         let begun = Instant::now();
                         // The closure only sleeps and sends no query, so it can't notice that its session was killed.
                         thread::sleep(Duration::from_micros(200));

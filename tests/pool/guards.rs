@@ -11,7 +11,7 @@ use std::{
 use diesel::{prelude::*, r2d2::Pool, sql_query};
 use diesel_named_lock::{NamedLock, NamedLockError, NamedLockExt, pool::NamedLockPool};
 
-use testkit::{proxy::Proxy, world::*};
+use testkit::{common::*, proxy::Proxy};
 
 use crate::{
     events::{EventLog, Handler},
@@ -19,7 +19,7 @@ use crate::{
 };
 
 fn lock(name: &diesel_named_lock::LockName) -> NamedLock {
-    NamedLock::new(name).unwrap().timeout(SOON)
+    NamedLock::new(name).unwrap().timeout(AMPLE_TIME)
 }
 
 #[test]
@@ -44,7 +44,7 @@ fn dropping_or_releasing_a_guard_hands_off_its_lock_to_the_next_thread() {
         let guard = locks.acquire(&lock(&name)).unwrap();
         let own = guard.connection_id().get();
         thread::scope(|scope| {
-            let next = scope.spawn(|| locks.with_named_lock(&name, SOON, |conn| Outcome::Ok(id(conn))));
+            let next = scope.spawn(|| locks.with_named_lock(&name, AMPLE_TIME, |conn| Outcome::Ok(id(conn))));
             wait_until_queued(&locks, &name, 1);
             if is_dropped {
                 drop(guard);
@@ -61,7 +61,7 @@ fn dropping_or_releasing_a_guard_hands_off_its_lock_to_the_next_thread() {
 fn a_section_hands_off_its_lock_to_a_guard() {
     let (locks, name) = (with_unlimited_hand_offs(2), lock_name("guard_handed"));
     let (own, guard) = thread::scope(|scope| {
-        let outcome = locks.with_named_lock(&name, SOON, |conn| {
+        let outcome = locks.with_named_lock(&name, AMPLE_TIME, |conn| {
             let guard = scope.spawn(|| locks.acquire(&lock(&name)).unwrap());
             wait_until_queued(&locks, &name, 1);
             Outcome::Ok((id(conn), guard))
@@ -128,14 +128,17 @@ fn a_guard_moved_to_another_thread_causes_no_false_deadlock() {
         (with_unlimited_hand_offs(4), lock_name("guard_no_deadlock_a"), lock_name("guard_no_deadlock_b"));
     let guard = locks.acquire(&lock(&given)).unwrap();
     thread::scope(|scope| {
-        let b = || locks.with_named_lock(&other, SOON, |_| locks.with_named_lock(&given, SOON, |_| Outcome::Ok(())));
+        let b = || {
+            locks
+                .with_named_lock(&other, AMPLE_TIME, |_| locks.with_named_lock(&given, AMPLE_TIME, |_| Outcome::Ok(())))
+        };
         let b = scope.spawn(b);
         wait_until_queued(&locks, &given, 1);
         scope.spawn(|| {
             wait_until_queued(&locks, &other, 1);
             guard.release().unwrap();
         });
-        locks.with_named_lock(&other, SOON, |_| Outcome::Ok(())).expect("b gets both and releases them");
+        locks.with_named_lock(&other, AMPLE_TIME, |_| Outcome::Ok(())).expect("b gets both and releases them");
         b.join().unwrap().expect("no deadlock");
     });
     assert_free(given.as_str());
@@ -160,7 +163,7 @@ fn a_panic_that_drops_a_guard_leaves_its_lock_to_the_next_thread() {
         let unwound = catch_unwind(AssertUnwindSafe(|| {
             let mut guard = locks.acquire(&lock(&name)).unwrap();
             begin(&mut *guard).unwrap();
-            next = Some(scope.spawn(|| locks.with_named_lock(&name, SOON, |_| Outcome::Ok(()))));
+            next = Some(scope.spawn(|| locks.with_named_lock(&name, AMPLE_TIME, |_| Outcome::Ok(()))));
             wait_until_queued(&locks, &name, 1);
             panic_on_purpose();
         }));
@@ -180,7 +183,7 @@ fn a_guard_dropped_by_a_panic_does_not_hand_off_its_session() {
     let guard = locks.acquire(&lock(&name)).unwrap();
     let own = guard.connection_id().get();
     thread::scope(|scope| {
-        let next = scope.spawn(|| locks.with_named_lock(&name, SOON, |conn| Outcome::Ok(id(conn))));
+        let next = scope.spawn(|| locks.with_named_lock(&name, AMPLE_TIME, |conn| Outcome::Ok(id(conn))));
         wait_until_queued(&locks, &name, 1);
         let panics = scope.spawn(move || {
             let _guard = guard;
@@ -206,13 +209,13 @@ fn a_leaked_guard_keeps_its_lock_and_its_connection() {
 #[test]
 fn a_lost_lock_is_reported_at_the_release_and_the_next_thread_gets_another_session() {
     let event_log = Arc::new(EventLog::default());
-    let builder = NamedLockPool::builder(pool(2)).max_hand_offs(1000).max_hand_off_time(SOON * 10);
+    let builder = NamedLockPool::builder(pool(2)).max_hand_offs(1000).max_hand_off_time(AMPLE_TIME * 10);
     let locks = builder.group_confirmation().event_handler(Box::new(Handler(event_log.clone()))).build();
     let name = lock_name("guard_lost");
     let guard = locks.acquire(&lock(&name)).unwrap();
     let own = guard.connection_id().get();
     thread::scope(|scope| {
-        let next = scope.spawn(|| locks.with_named_lock(&name, SOON, |conn| Outcome::Ok(id(conn))));
+        let next = scope.spawn(|| locks.with_named_lock(&name, AMPLE_TIME, |conn| Outcome::Ok(id(conn))));
         wait_until_queued(&locks, &name, 1);
         kill(own);
         wait_until("the killed session to be gone", || !is_alive(own));
@@ -230,12 +233,12 @@ fn a_lost_lock_is_reported_at_the_release_and_the_next_thread_gets_another_sessi
 fn a_guard_holds_several_locks_and_can_run_sections_over_other_locks() {
     let (locks, a, b, other) =
         (with_unlimited_hand_offs(2), lock_name("guard_a"), lock_name("guard_b"), lock_name("guard_other"));
-    let several = NamedLock::all_of([&b, &a]).unwrap().timeout(SOON);
+    let several = NamedLock::all_of([&b, &a]).unwrap().timeout(AMPLE_TIME);
     let mut guard = locks.acquire(&several).unwrap();
     let own = guard.connection_id().get();
     assert_eq!(guard.names(), several.names());
     assert_eq!([&a, &b].map(|name| holder(name.as_str())), [Some(own); 2]);
-    let inner = guard.with_named_lock(&other, SOON, |_| Outcome::Ok(holder(other.as_str())));
+    let inner = guard.with_named_lock(&other, AMPLE_TIME, |_| Outcome::Ok(holder(other.as_str())));
     assert_eq!(inner.unwrap(), Some(own));
     let rows = guard.transaction(|conn| sql_query("DO 0").execute(conn));
     assert_eq!(rows, Ok(0));
@@ -251,7 +254,7 @@ fn a_watched_guard_hands_off_its_lock_when_dropped_and_detects_a_killed_session(
     let watched = locks.acquire(&lock(&name)).unwrap().keep_alive(Duration::from_millis(10)).unwrap();
     let own = watched.connection_id().get();
     thread::scope(|scope| {
-        let next = scope.spawn(|| locks.with_named_lock(&name, SOON, |conn| Outcome::Ok(id(conn))));
+        let next = scope.spawn(|| locks.with_named_lock(&name, AMPLE_TIME, |conn| Outcome::Ok(id(conn))));
         wait_until_queued(&locks, &name, 1);
         assert!(!watched.lost(Duration::from_millis(50)));
         drop(watched);
@@ -259,7 +262,7 @@ fn a_watched_guard_hands_off_its_lock_when_dropped_and_detects_a_killed_session(
     });
     let watched = locks.acquire(&lock(&name)).unwrap().keep_alive(Duration::from_millis(10)).unwrap();
     kill(watched.connection_id().get());
-    assert!(watched.lost(SOON));
+    assert!(watched.lost(AMPLE_TIME));
     let lost = watched.into_guard().release();
     assert!(matches!(lost, Err(NamedLockError::Lost { .. })), "{lost:?}");
     assert_free_soon(name.as_str());
@@ -272,13 +275,13 @@ fn a_watched_guard_that_is_dropped_in_a_network_partition_leaves_its_lock_to_the
     for waits_for_loss in [true, false] {
         let (network, name) = (Proxy::to(server()), lock_name("guard_silent"));
         // Open connections only on demand, so that the partition doesn't also cut off an idle connection in the pool.
-        let pool = Pool::builder().max_size(2).min_idle(Some(0)).connection_timeout(SOON);
+        let pool = Pool::builder().max_size(2).min_idle(Some(0)).connection_timeout(AMPLE_TIME);
         let locks = NamedLockPool::new(pool.build(Manager::new(network.url())).unwrap());
         let lock = lock(&name).idle_limit(Duration::from_secs(5));
         let watched = locks.acquire(&lock).unwrap().keep_alive(Duration::from_secs(1)).unwrap();
         network.partition();
-        assert!(!waits_for_loss || watched.lost(SOON));
+        assert!(!waits_for_loss || watched.lost(AMPLE_TIME));
         drop(watched);
-        locks.with_named_lock(&name, SOON, |_| Outcome::Ok(())).expect("the server is fine");
+        locks.with_named_lock(&name, AMPLE_TIME, |_| Outcome::Ok(())).expect("the server is fine");
     }
 }

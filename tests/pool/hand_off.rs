@@ -14,7 +14,7 @@ use diesel_named_lock::{
 };
 
 use log::Level;
-use testkit::{hooks::before_statement, logged::logged, world::*};
+use testkit::{common::*, hooks::before_statement, logged::logged};
 
 use crate::{
     events::{EventLog, Handler},
@@ -41,7 +41,7 @@ fn the_lock_is_free_after_the_last_queued_thread() {
 #[test]
 fn another_session_gets_the_lock_after_max_hand_offs() {
     let name = lock_name("max_hand_offs");
-    let locks = NamedLockPool::builder(pool(4)).max_hand_offs(2).max_hand_off_time(SOON * 10).build();
+    let locks = NamedLockPool::builder(pool(4)).max_hand_offs(2).max_hand_off_time(AMPLE_TIME * 10).build();
     assert_eq!(sections_before_another_session(&locks, &name), 3);
 }
 
@@ -85,7 +85,7 @@ fn sections_before_another_session(locks: &Locks, name: &LockName) -> usize {
 #[test]
 fn the_lock_is_released_if_the_only_waiter_has_timed_out() {
     let (locks, name) = (with_unlimited_hand_offs(2), lock_name("left"));
-    let outcome: Outcome<()> = locks.with_named_lock(&name, SOON, |_| {
+    let outcome: Outcome<()> = locks.with_named_lock(&name, AMPLE_TIME, |_| {
         let times_out = || locks.with_named_lock(&name, Duration::from_millis(20), |_| Outcome::Ok(()));
         let left = std::thread::scope(|scope| scope.spawn(times_out).join().unwrap());
         assert!(matches!(left, Err(NamedLockError::Timeout { .. })), "{left:?}");
@@ -117,7 +117,7 @@ fn with_group_confirmation_a_failed_closure_does_not_hand_off_a_killed_session()
     let (locks, name) = (with_group_confirmation(pool(2)), lock_name("fails_grouped"));
     let (entered, has_entered) = mpsc::channel();
     let dies = || {
-        locks.with_named_lock(&name, SOON, |conn| -> Outcome<()> {
+        locks.with_named_lock(&name, AMPLE_TIME, |conn| -> Outcome<()> {
             let own = id(conn);
             entered.send(own).unwrap();
             wait_until_queued(&locks, &name, 1);
@@ -129,8 +129,8 @@ fn with_group_confirmation_a_failed_closure_does_not_hand_off_a_killed_session()
     };
     thread::scope(|scope| {
         let dies = scope.spawn(dies);
-        let session = has_entered.recv_timeout(SOON).expect("the first one gets in");
-        let next = scope.spawn(|| locks.with_named_lock(&name, SOON, |conn| Outcome::Ok(id(conn))));
+        let session = has_entered.recv_timeout(AMPLE_TIME).expect("the first one gets in");
+        let next = scope.spawn(|| locks.with_named_lock(&name, AMPLE_TIME, |conn| Outcome::Ok(id(conn))));
         assert!(matches!(dies.join().unwrap(), Err(NamedLockError::Database(_))));
         assert_ne!(next.join().unwrap().unwrap(), session, "the next one starts afresh");
     });
@@ -141,7 +141,7 @@ fn with_group_confirmation_a_failed_closure_does_not_hand_off_a_killed_session()
 fn with_group_confirmation_the_section_method_reports_a_killed_session_only_to_its_own_caller() {
     let (locks, name) = (with_group_confirmation(pool(2)), lock_name("anything_grouped"));
     let (entered, has_entered) = mpsc::channel();
-    let lock = NamedLock::new(&name).unwrap().timeout(SOON);
+    let lock = NamedLock::new(&name).unwrap().timeout(AMPLE_TIME);
     let section = || {
         locks.section(&lock, |conn| {
             let own = id(conn);
@@ -153,7 +153,7 @@ fn with_group_confirmation_the_section_method_reports_a_killed_session_only_to_i
     };
     thread::scope(|scope| {
         let section = scope.spawn(section);
-        has_entered.recv_timeout(SOON).expect("the first one gets in");
+        has_entered.recv_timeout(AMPLE_TIME).expect("the first one gets in");
         let next = scope.spawn(|| locks.run(&lock, |_| Outcome::Ok(())));
         assert!(matches!(section.join().unwrap().unwrap().error, Some(NamedLockError::Lost { .. })));
         next.join().unwrap().unwrap();
@@ -190,15 +190,16 @@ fn a_session_killed_after_a_hand_off_fails_only_its_current_section() {
 /// On MySQL, the query that confirms a hand-off can't detect an open transaction. On MariaDB, it can.
 #[test]
 fn a_transaction_begun_by_raw_sql_is_handed_off_only_on_mysql() {
-    let (name, table) = (lock_name("raw"), fresh("raw"));
+    let (name, table) = (lock_name("raw"), unique_name("raw"));
     connect().batch_execute(&format!("CREATE TABLE {table} (a INT) ENGINE = InnoDB")).unwrap();
     let manager = CleanSessions::new(Manager::new(server().url()));
-    let pool = Pool::builder().max_size(2).connection_timeout(SOON).build(manager).unwrap();
-    let locks = NamedLockPool::builder(pool).max_hand_offs(1000).max_hand_off_time(SOON * 10).build();
+    let pool = Pool::builder().max_size(2).connection_timeout(AMPLE_TIME).build(manager).unwrap();
+    let locks = NamedLockPool::builder(pool).max_hand_offs(1000).max_hand_off_time(AMPLE_TIME * 10).build();
     let rows = format!("SELECT COUNT(*) AS number FROM {table}");
     let seen = thread::scope(|scope| {
-        let next = locks.with_named_lock(&name, SOON, |conn| {
-            let next = scope.spawn(|| locks.with_named_lock(&name, SOON, |conn| Outcome::Ok(number(conn, &rows))));
+        let next = locks.with_named_lock(&name, AMPLE_TIME, |conn| {
+            let next =
+                scope.spawn(|| locks.with_named_lock(&name, AMPLE_TIME, |conn| Outcome::Ok(number(conn, &rows))));
             wait_until("the next thread to be in line", || locks.waiting(&name) == 1);
             conn.batch_execute("BEGIN")?;
             sql_query(format!("INSERT INTO {table} VALUES (1)")).execute(conn)?;
@@ -215,7 +216,7 @@ fn a_transaction_begun_by_raw_sql_is_handed_off_only_on_mysql() {
 /// locks, or hold a lock that it never releases.
 #[test]
 fn a_lock_is_handed_off_only_between_non_reentrant_sections_over_a_single_lock() {
-    let name = fresh("kinds");
+    let name = unique_name("kinds");
     let plain = || NamedLock::new(&name).unwrap();
     let several = || NamedLock::all_of([name.clone(), format!("{name}_too")]).unwrap();
     let shared = SharedLock::new(&name).unwrap();
@@ -231,7 +232,7 @@ fn a_lock_is_handed_off_only_between_non_reentrant_sections_over_a_single_lock()
         let event_log = Arc::new(EventLog::default());
         let locks = NamedLockPool::builder(pool(2)).max_hand_off_time(NEVER);
         let locks = locks.event_handler(Box::new(Handler(event_log.clone()))).build();
-        let guard = locks.acquire(&first.clone().timeout(SOON)).unwrap();
+        let guard = locks.acquire(&first.clone().timeout(AMPLE_TIME)).unwrap();
         thread::scope(|scope| {
             scope.spawn(|| locks.run(&second.clone().timeout(PATIENCE), |_| Outcome::Ok(())).unwrap());
             wait_until_queued(&locks, &first.names()[0], 1);

@@ -2,7 +2,7 @@
 
 use diesel::r2d2::Pool;
 use diesel_named_lock::pool::NamedLockPool;
-use testkit::{interrupting::InterruptingProxy, world::*};
+use testkit::{common::*, interrupting::InterruptingProxy};
 
 use crate::fixture::*;
 
@@ -10,8 +10,8 @@ use crate::fixture::*;
 fn a_hand_off_succeeds_if_its_query_is_interrupted_repeatedly() {
     for times in [1, 2, 4, 5, 9] {
         let (proxy, name) = (InterruptingProxy::to(server().tcp_url()), lock_name("interrupted"));
-        let pool = Pool::builder().max_size(2).connection_timeout(SOON).build(Manager::new(proxy.url())).unwrap();
-        let locks = NamedLockPool::builder(pool).max_hand_offs(1000).max_hand_off_time(SOON * 10).build();
+        let pool = Pool::builder().max_size(2).connection_timeout(AMPLE_TIME).build(Manager::new(proxy.url())).unwrap();
+        let locks = NamedLockPool::builder(pool).max_hand_offs(1000).max_hand_off_time(AMPLE_TIME * 10).build();
         let first = |conn: &mut Conn| {
             let own = id(conn);
             proxy.interrupt(times, "");
@@ -30,8 +30,8 @@ fn a_hand_off_succeeds_if_its_query_is_interrupted_repeatedly() {
 fn group_confirmation_succeeds_if_its_query_is_interrupted_repeatedly() {
     for times in [1, 4, 9] {
         let (proxy, name) = (InterruptingProxy::to(server().tcp_url()), lock_name("interrupted_group"));
-        let pool = Pool::builder().max_size(2).connection_timeout(SOON).build(Manager::new(proxy.url())).unwrap();
-        let builder = NamedLockPool::builder(pool).max_hand_offs(1000).max_hand_off_time(SOON * 10);
+        let pool = Pool::builder().max_size(2).connection_timeout(AMPLE_TIME).build(Manager::new(proxy.url())).unwrap();
+        let builder = NamedLockPool::builder(pool).max_hand_offs(1000).max_hand_off_time(AMPLE_TIME * 10);
         let other = |conn: &mut Conn, number| {
             let own = id(conn);
             if number == 0 {

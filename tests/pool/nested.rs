@@ -8,18 +8,18 @@ use std::{
 
 use diesel_named_lock::{NamedLock, NamedLockError, NamedLockExt};
 
-use testkit::world::*;
+use testkit::common::*;
 
 use crate::fixture::*;
 
 #[test]
 fn a_thread_that_would_wait_for_itself_is_refused_at_once() {
     let (locks, name) = (with_unlimited_hand_offs(2), lock_name("itself"));
-    let outcome: Outcome<()> = locks.with_named_lock(&name, SOON, |_| {
+    let outcome: Outcome<()> = locks.with_named_lock(&name, AMPLE_TIME, |_| {
         let start = Instant::now();
-        let inner = locks.with_named_lock(&name, SOON, |_| Outcome::Ok(()));
+        let inner = locks.with_named_lock(&name, AMPLE_TIME, |_| Outcome::Ok(()));
         assert!(matches!(inner, Err(NamedLockError::AlreadyHeld { connection_id: None, .. })), "{inner:?}");
-        assert!(start.elapsed() < SOON / 2, "{:?}", start.elapsed());
+        assert!(start.elapsed() < AMPLE_TIME / 2, "{:?}", start.elapsed());
         let message = inner.unwrap_err().to_string();
         assert!(message.contains("by this thread") && message.contains("reentrant()"), "{message}");
         Ok(())
@@ -31,9 +31,9 @@ fn a_thread_that_would_wait_for_itself_is_refused_at_once() {
 #[test]
 fn a_nested_section_over_the_same_lock_and_connection_is_refused_unless_it_is_reentrant() {
     let (locks, name) = (with_unlimited_hand_offs(2), lock_name("inner"));
-    let outcome: Outcome<()> = locks.with_named_lock(&name, SOON, |conn| {
+    let outcome: Outcome<()> = locks.with_named_lock(&name, AMPLE_TIME, |conn| {
         let own = id(conn);
-        let inner = conn.with_named_lock(&name, SOON, |_| Outcome::Ok(()));
+        let inner = conn.with_named_lock(&name, AMPLE_TIME, |_| Outcome::Ok(()));
         assert!(
             matches!(inner, Err(NamedLockError::AlreadyHeld { connection_id: Some(id), .. }) if id == own),
             "{inner:?}"
@@ -47,7 +47,8 @@ fn a_nested_section_over_the_same_lock_and_connection_is_refused_unless_it_is_re
 #[test]
 fn a_section_over_another_lock_can_be_nested() {
     let (locks, a, b) = (with_unlimited_hand_offs(2), lock_name("outer"), lock_name("within"));
-    let outcome = locks.with_named_lock(&a, SOON, |_| locks.with_named_lock(&b, SOON, |_| Outcome::Ok("in")));
+    let outcome =
+        locks.with_named_lock(&a, AMPLE_TIME, |_| locks.with_named_lock(&b, AMPLE_TIME, |_| Outcome::Ok("in")));
     assert_eq!(outcome.unwrap(), "in");
     assert_free(a.as_str());
     assert_free(b.as_str());
@@ -59,10 +60,10 @@ fn one_of_two_threads_that_would_wait_for_each_other_gets_a_deadlock_error() {
     let (locks, a, b) = (with_unlimited_hand_offs(4), lock_name("deadlock_a"), lock_name("deadlock_b"));
     let inside = AtomicU32::new(0);
     let nested = |outer, inner| {
-        locks.with_named_lock(outer, SOON, |_| {
+        locks.with_named_lock(outer, AMPLE_TIME, |_| {
             inside.fetch_add(1, SeqCst);
             wait_until("both threads to be inside", || inside.load(SeqCst) == 2);
-            locks.with_named_lock(inner, SOON, |_| Outcome::Ok(()))
+            locks.with_named_lock(inner, AMPLE_TIME, |_| Outcome::Ok(()))
         })
     };
     let outcomes = thread::scope(|scope| {
@@ -82,8 +83,10 @@ fn one_of_two_threads_that_would_wait_for_each_other_gets_a_deadlock_error() {
 fn trying_the_lock_of_a_thread_that_waits_for_this_thread_returns_none_and_no_deadlock() {
     let (locks, a, b) = (with_unlimited_hand_offs(4), lock_name("tried_a"), lock_name("tried_b"));
     thread::scope(|scope| {
-        let outcome: Outcome<_> = locks.with_named_lock(&a, SOON, |_| {
-            let waits = || locks.with_named_lock(&b, SOON, |_| locks.with_named_lock(&a, SOON, |_| Outcome::Ok(())));
+        let outcome: Outcome<_> = locks.with_named_lock(&a, AMPLE_TIME, |_| {
+            let waits = || {
+                locks.with_named_lock(&b, AMPLE_TIME, |_| locks.with_named_lock(&a, AMPLE_TIME, |_| Outcome::Ok(())))
+            };
             let other = scope.spawn(waits);
             wait_until_queued(&locks, &a, 1);
             Ok((locks.try_with_named_lock(&b, |_| Outcome::Ok(())), other))
@@ -97,7 +100,7 @@ fn trying_the_lock_of_a_thread_that_waits_for_this_thread_returns_none_and_no_de
 #[test]
 fn a_reentrant_lock_runs_on_a_connection_of_the_pool() {
     let (locks, name) = (with_unlimited_hand_offs(2), lock_name("reentrant"));
-    let lock = NamedLock::new(&name).unwrap().reentrant().timeout(SOON);
+    let lock = NamedLock::new(&name).unwrap().reentrant().timeout(AMPLE_TIME);
     let outcome = locks.run(&lock, |conn| lock.run(conn, |_| Outcome::Ok("in")));
     assert_eq!(outcome.unwrap(), "in");
     assert_free(name.as_str());

@@ -20,10 +20,11 @@ use diesel_named_lock::{
 };
 use testkit::{
     backend::Db,
-    nonblocking::{LONG, id, number, on_either_pool, polling::polled, until},
-    world::{
-        SOON, assert_free, assert_free_soon, connect, fresh, hold_elsewhere, holder, is_in_state, panic_on_purpose,
+    common::{
+        AMPLE_TIME, assert_free, assert_free_soon, connect, hold_elsewhere, holder, is_in_state, panic_on_purpose,
+        unique_name,
     },
+    nonblocking::{LONG, id, number, on_either_pool, polling::poll_at_most, until},
 };
 use tokio::{
     sync::{Mutex, oneshot},
@@ -84,7 +85,7 @@ on_either_pool! {
 }
 
 async fn contend_from_many_tasks<P: ConnectionPool<Db>>(pool: P) {
-    let (name, (locks, events)) = (fresh("alone"), with_event_counts(pool));
+    let (name, (locks, events)) = (unique_name("alone"), with_event_counts(pool));
     let inside = Arc::new(Mutex::new(()));
     let mut tasks = JoinSet::new();
     for _ in 0..40 {
@@ -107,7 +108,7 @@ async fn contend_from_many_tasks<P: ConnectionPool<Db>>(pool: P) {
 }
 
 async fn hold<P: ConnectionPool<Db>>(locks: NamedLockPool<P, Db>, name: String) {
-    let section = locks.with_named_lock(&*name, SOON, async |_| {
+    let section = locks.with_named_lock(&*name, AMPLE_TIME, async |_| {
         tokio::time::sleep(LONG).await;
         Ok::<_, NamedLockError>(())
     });
@@ -119,7 +120,7 @@ async fn run_empty_section<P: ConnectionPool<Db>>(locks: NamedLockPool<P, Db>, n
 }
 
 async fn queue_on_a_pool_of_one<P: ConnectionPool<Db>>(pool: P) {
-    let (name, locks) = (fresh("queue"), NamedLockPool::new(pool));
+    let (name, locks) = (unique_name("queue"), NamedLockPool::new(pool));
     let lock_name = LockName::new(&name).unwrap();
     let holds = tokio::spawn(hold(locks.clone(), name.clone()));
     until("the lock to be held", || holder(&name).is_some()).await;
@@ -134,7 +135,7 @@ async fn queue_on_a_pool_of_one<P: ConnectionPool<Db>>(pool: P) {
 }
 
 async fn drop_a_queued_task<P: ConnectionPool<Db>>(pool: P) {
-    let (name, locks) = (fresh("leaves"), NamedLockPool::new(pool));
+    let (name, locks) = (unique_name("leaves"), NamedLockPool::new(pool));
     let holds = tokio::spawn(hold(locks.clone(), name.clone()));
     until("the lock to be held", || holder(&name).is_some()).await;
     let [leaves, stays] = [(); 2].map(|()| tokio::spawn(run_empty_section(locks.clone(), name.clone())));
@@ -147,7 +148,7 @@ async fn drop_a_queued_task<P: ConnectionPool<Db>>(pool: P) {
 }
 
 async fn drop_the_holder<P: ConnectionPool<Db>>(pool: P) {
-    let (name, locks) = (fresh("followed"), NamedLockPool::new(pool));
+    let (name, locks) = (unique_name("followed"), NamedLockPool::new(pool));
     for _ in 0..5 {
         let holds = tokio::spawn(hold(locks.clone(), name.clone()));
         until("the lock to be held", || holder(&name).is_some()).await;
@@ -159,11 +160,11 @@ async fn drop_the_holder<P: ConnectionPool<Db>>(pool: P) {
 }
 
 async fn drop_during_a_statement<P: ConnectionPool<Db>>(pool: P) {
-    let (name, locks) = (fresh("killed"), NamedLockPool::new(pool));
+    let (name, locks) = (unique_name("killed"), NamedLockPool::new(pool));
     let sleeps = tokio::spawn({
         let (name, locks) = (name.clone(), locks.clone());
         async move {
-            let section = locks.with_named_lock(&*name, SOON, async |conn| -> QueryResult<usize> {
+            let section = locks.with_named_lock(&*name, AMPLE_TIME, async |conn| -> QueryResult<usize> {
                 diesel_async::RunQueryDsl::execute(sql_query("SELECT SLEEP(600)"), conn).await
             });
             section.await
@@ -177,7 +178,7 @@ async fn drop_during_a_statement<P: ConnectionPool<Db>>(pool: P) {
 }
 
 async fn drop_many_tasks<P: ConnectionPool<Db>>(pool: P) {
-    let (name, (locks, _)) = (fresh("called"), with_event_counts(pool));
+    let (name, (locks, _)) = (unique_name("called"), with_event_counts(pool));
     let mut tasks = JoinSet::new();
     for index in 0..300_u64 {
         let (name, locks) = (name.clone(), locks.clone());
@@ -199,12 +200,12 @@ async fn drop_many_tasks<P: ConnectionPool<Db>>(pool: P) {
 }
 
 async fn time_out_in_the_queue<P: ConnectionPool<Db>>(pool: P) {
-    let (name, (locks, events)) = (fresh("timeout"), with_event_counts(pool));
+    let (name, (locks, events)) = (unique_name("timeout"), with_event_counts(pool));
     let (held, holding) = oneshot::channel();
     let holds = tokio::spawn({
         let (locks, name) = (locks.clone(), name.clone());
         async move {
-            let section = locks.with_named_lock(&*name, SOON, async |conn| {
+            let section = locks.with_named_lock(&*name, AMPLE_TIME, async |conn| {
                 held.send(id(conn).await).unwrap();
                 tokio::time::sleep(LONG).await;
                 Ok::<_, NamedLockError>(())
@@ -227,7 +228,7 @@ async fn time_out_in_the_queue<P: ConnectionPool<Db>>(pool: P) {
 }
 
 async fn try_a_busy_and_a_free_lock<P: ConnectionPool<Db>>(pool: P) {
-    let (name, locks) = (fresh("tries"), NamedLockPool::new(pool));
+    let (name, locks) = (unique_name("tries"), NamedLockPool::new(pool));
     let elsewhere = hold_elsewhere(&name);
     let tried = locks.try_with_named_lock(&*name, async |_| Ok::<_, NamedLockError>(())).await;
     assert_eq!(tried.unwrap(), None);
@@ -238,7 +239,7 @@ async fn try_a_busy_and_a_free_lock<P: ConnectionPool<Db>>(pool: P) {
 }
 
 async fn run_each_kind_of_section<P: ConnectionPool<Db>>(pool: P) {
-    let (names, locks) = ([fresh("b"), fresh("a")], NamedLockPool::new(pool));
+    let (names, locks) = ([unique_name("b"), unique_name("a")], NamedLockPool::new(pool));
     let all = NamedLock::all_of(names.clone()).unwrap();
     let both = locks.run(&all, async |conn| {
         let id = id(conn).await;
@@ -250,14 +251,14 @@ async fn run_each_kind_of_section<P: ConnectionPool<Db>>(pool: P) {
     let section = locks.section(&all, async |conn| number(conn, "SELECT 4 AS number").await).await.unwrap();
     assert!(section.value == 4 && section.error.is_none(), "{section:?}");
     let done: QueryResult<i64> = locks
-        .with_named_lock_transaction(&*names[0], SOON, async |conn| Ok(number(conn, "SELECT 5 AS number").await))
+        .with_named_lock_transaction(&*names[0], AMPLE_TIME, async |conn| Ok(number(conn, "SELECT 5 AS number").await))
         .await;
     assert_eq!(done, Ok(5));
     names.iter().for_each(|name| assert_free(name));
 }
 
 async fn panic_in_a_raw_transaction<P: ConnectionPool<Db>>(pool: P) {
-    let (name, table, locks) = (fresh("raw_panic"), fresh("raw_panic"), NamedLockPool::new(pool));
+    let (name, table, locks) = (unique_name("raw_panic"), unique_name("raw_panic"), NamedLockPool::new(pool));
     connect().batch_execute(&format!("CREATE TABLE {table} (a INT) ENGINE = InnoDB")).unwrap();
     let panics = tokio::spawn({
         let (name, locks, insert) = (name.clone(), locks.clone(), format!("BEGIN; INSERT INTO {table} VALUES (1)"));
@@ -266,7 +267,7 @@ async fn panic_in_a_raw_transaction<P: ConnectionPool<Db>>(pool: P) {
                 conn.batch_execute(&insert).await?;
                 panic_on_purpose()
             };
-            locks.with_named_lock(&*name, SOON, work).await
+            locks.with_named_lock(&*name, AMPLE_TIME, work).await
         }
     });
     assert!(panics.await.unwrap_err().is_panic());
@@ -274,17 +275,17 @@ async fn panic_in_a_raw_transaction<P: ConnectionPool<Db>>(pool: P) {
     // `FOR UPDATE` would block if the inserted row were still locked. So this also checks that the transaction has
     // ended before the pool's next checkout.
     let rows = format!("SELECT COUNT(*) AS number FROM {table} FOR UPDATE");
-    assert_eq!(testkit::world::number(&mut connect(), &rows), Some(0));
+    assert_eq!(testkit::common::number(&mut connect(), &rows), Some(0));
     let next = async |conn: &mut P::Connection| conn.batch_execute("BEGIN; COMMIT").await;
-    locks.with_named_lock(&*name, SOON, next).await.unwrap();
-    assert_eq!(testkit::world::number(&mut connect(), &format!("SELECT COUNT(*) AS number FROM {table}")), Some(0));
+    locks.with_named_lock(&*name, AMPLE_TIME, next).await.unwrap();
+    assert_eq!(testkit::common::number(&mut connect(), &format!("SELECT COUNT(*) AS number FROM {table}")), Some(0));
 }
 
 async fn panic_in_the_closure<P: ConnectionPool<Db>>(pool: P) {
-    let (name, locks) = (fresh("panic"), NamedLockPool::new(pool));
+    let (name, locks) = (unique_name("panic"), NamedLockPool::new(pool));
     let panics = tokio::spawn({
         let (name, locks) = (name.clone(), locks.clone());
-        async move { locks.with_named_lock(&*name, SOON, async |_| -> QueryResult<()> { panic_on_purpose() }).await }
+        async move { locks.with_named_lock(&*name, AMPLE_TIME, async |_| -> QueryResult<()> { panic_on_purpose() }).await }
     });
     assert!(panics.await.unwrap_err().is_panic());
     assert_free(&name);
@@ -293,7 +294,7 @@ async fn panic_in_the_closure<P: ConnectionPool<Db>>(pool: P) {
 }
 
 async fn hand_off_between_guards<P: ConnectionPool<Db>>(pool: P) {
-    let (name, (locks, events)) = (fresh("guard"), with_event_counts(pool));
+    let (name, (locks, events)) = (unique_name("guard"), with_event_counts(pool));
     let lock = NamedLock::new(&*name).unwrap().timeout(LONG);
     let mut guard = locks.acquire(&lock).await.unwrap();
     let session = guard.connection_id();
@@ -305,7 +306,7 @@ async fn hand_off_between_guards<P: ConnectionPool<Db>>(pool: P) {
     });
     until("the next one to wait", || locks.total_waiting() == 1).await;
     guard.release().await.unwrap();
-    let next = tokio::time::timeout(SOON, next).await.expect("the hand-off wakes it").unwrap();
+    let next = tokio::time::timeout(AMPLE_TIME, next).await.expect("the hand-off wakes it").unwrap();
     assert_eq!(next.connection_id(), session);
     assert_eq!(events.handed_off.load(Ordering::Relaxed), 1);
     assert!(matches!(events.waited.lock().unwrap()[..], [[_, true], [true, false]]), "{events:?}");
@@ -315,7 +316,7 @@ async fn hand_off_between_guards<P: ConnectionPool<Db>>(pool: P) {
 }
 
 async fn lose_the_lock<P: ConnectionPool<Db>>(pool: P) {
-    let (name, (locks, events)) = (fresh("lost"), with_event_counts(pool));
+    let (name, (locks, events)) = (unique_name("lost"), with_event_counts(pool));
     let mut guard = locks.acquire(&NamedLock::new(&*name).unwrap()).await.unwrap();
     guard.batch_execute(&format!("DO RELEASE_LOCK('{name}')")).await.unwrap();
     guard.release().await.unwrap_err();
@@ -323,10 +324,11 @@ async fn lose_the_lock<P: ConnectionPool<Db>>(pool: P) {
 }
 
 async fn release_after_max_hand_off_time<P: ConnectionPool<Db>>(pool: P) {
-    let (name, locks) = (fresh("in_time"), NamedLockPool::builder(pool).max_hand_off_time(Duration::ZERO).build());
+    let (name, locks) =
+        (unique_name("in_time"), NamedLockPool::builder(pool).max_hand_off_time(Duration::ZERO).build());
     let guard = locks.acquire(&NamedLock::new(&*name).unwrap()).await.unwrap();
     let mut next = pin!(run_empty_section(locks.clone(), name.clone()));
-    assert!(polled(1, next.as_mut()).await.is_none(), "it is in line");
+    assert!(poll_at_most(1, next.as_mut()).await.is_none(), "it is in line");
     guard.release().await.unwrap();
     assert_free(&name);
     next.await;
@@ -334,10 +336,10 @@ async fn release_after_max_hand_off_time<P: ConnectionPool<Db>>(pool: P) {
 
 async fn queue_for_the_second_lock<P: ConnectionPool<Db>>(pool: P) {
     let (both, (locks, events)) =
-        (NamedLock::all_of([fresh("a"), fresh("b")]).unwrap().timeout(LONG), with_event_counts(pool));
+        (NamedLock::all_of([unique_name("a"), unique_name("b")]).unwrap().timeout(LONG), with_event_counts(pool));
     let guard = locks.acquire(&NamedLock::new(&both.names()[1]).unwrap()).await.unwrap();
     let mut section = pin!(locks.run(&both, async |_| Ok::<_, NamedLockError>(())));
-    assert!(polled(1, section.as_mut()).await.is_none());
+    assert!(poll_at_most(1, section.as_mut()).await.is_none());
     assert_eq!(locks.waiting(&both.names()[1]), 1);
     guard.release().await.unwrap();
     section.await.unwrap();
@@ -349,7 +351,7 @@ async fn queue_for_the_second_lock<P: ConnectionPool<Db>>(pool: P) {
 const EXPIRING_TIMEOUT: Duration = Duration::from_secs(5);
 
 async fn exhaust_the_pool<P: ConnectionPool<Db>>(pool: P) {
-    let (name, locks) = (fresh("exhausted"), NamedLockPool::new(pool));
+    let (name, locks) = (unique_name("exhausted"), NamedLockPool::new(pool));
     let taken = locks.pool().get().await.unwrap();
     let refused = locks.with_named_lock(&*name, EXPIRING_TIMEOUT, async |_| Ok::<_, NamedLockError>(())).await;
     assert!(matches!(refused, Err(NamedLockError::NoConnection { .. })), "{refused:?}");
@@ -358,10 +360,10 @@ async fn exhaust_the_pool<P: ConnectionPool<Db>>(pool: P) {
 }
 
 async fn take_a_turn_after_the_deadline<P: ConnectionPool<Db>>(pool: P) {
-    let (name, locks) = (fresh("too_late"), NamedLockPool::builder(pool).max_hand_offs(0).build());
+    let (name, locks) = (unique_name("too_late"), NamedLockPool::builder(pool).max_hand_offs(0).build());
     let guard = locks.acquire(&NamedLock::new(&*name).unwrap()).await.unwrap();
     let mut late = pin!(locks.with_named_lock(&*name, EXPIRING_TIMEOUT, async |_| Ok::<_, NamedLockError>(())));
-    assert!(polled(1, late.as_mut()).await.is_none(), "it is in line");
+    assert!(poll_at_most(1, late.as_mut()).await.is_none(), "it is in line");
     guard.release().await.unwrap();
     tokio::time::sleep(EXPIRING_TIMEOUT).await;
     let late = late.await;

@@ -19,7 +19,7 @@ use diesel::{
 };
 use diesel_named_lock::{LockName, NamedLock, pool::NamedLockPool};
 
-use testkit::world::*;
+use testkit::common::*;
 
 use crate::fixture::*;
 
@@ -46,7 +46,9 @@ fn only_one_thread_waits_on_the_server() {
     let elsewhere = hold_elsewhere(name.as_str());
     thread::scope(|scope| {
         let threads: Vec<_> = (0..8)
-            .map(|_| scope.spawn(|| locks.with_named_lock(&name, SOON, |_| Outcome::Ok(connections_in_use(&locks)))))
+            .map(|_| {
+                scope.spawn(|| locks.with_named_lock(&name, AMPLE_TIME, |_| Outcome::Ok(connections_in_use(&locks))))
+            })
             .collect();
         wait_until_queued(&locks, &name, 7);
         wait_until("the other one to have a connection", || connections_in_use(&locks) > 0);
@@ -132,9 +134,9 @@ fn a_connection_is_back_in_the_pool_before_the_next_thread_is_woken() {
 #[test]
 fn a_section_does_not_wait_for_a_lock_with_another_name() {
     let (locks, name, other) = (with_unlimited_hand_offs(2), lock_name("name"), lock_name("other"));
-    let outcome: Outcome<_> = locks.with_named_lock(&name, SOON, |_| {
+    let outcome: Outcome<_> = locks.with_named_lock(&name, AMPLE_TIME, |_| {
         thread::scope(|scope| {
-            scope.spawn(|| locks.with_named_lock(&other, SOON, |_| Outcome::Ok("in"))).join().unwrap()
+            scope.spawn(|| locks.with_named_lock(&other, AMPLE_TIME, |_| Outcome::Ok("in"))).join().unwrap()
         })
     });
     assert_eq!(outcome.unwrap(), "in");
@@ -153,7 +155,7 @@ fn clones_share_one_queue() {
 #[test]
 fn a_section_over_several_locks_excludes_sections_over_one_of_those_locks() {
     let (locks, a, b) = (with_unlimited_hand_offs(4), lock_name("several_a"), lock_name("several_b"));
-    let both = NamedLock::all_of([&b, &a]).unwrap().timeout(SOON);
+    let both = NamedLock::all_of([&b, &a]).unwrap().timeout(AMPLE_TIME);
     let inside = AtomicU32::new(0);
     let section = |_: &mut Conn| {
         assert_eq!(inside.fetch_add(1, Ordering::SeqCst), 0, "two sections at a time");
@@ -163,7 +165,7 @@ fn a_section_over_several_locks_excludes_sections_over_one_of_those_locks() {
     };
     thread::scope(|scope| {
         for _ in 0..4 {
-            scope.spawn(|| (0..10).for_each(|_| locks.with_named_lock(&a, SOON, section).unwrap()));
+            scope.spawn(|| (0..10).for_each(|_| locks.with_named_lock(&a, AMPLE_TIME, section).unwrap()));
             scope.spawn(|| (0..10).for_each(|_| locks.run(&both, section).unwrap()));
         }
     });
@@ -177,7 +179,7 @@ fn trying_returns_none_if_a_thread_or_a_session_holds_the_lock() {
     let try_it = || locks.try_with_named_lock(&name, |_| Outcome::Ok("in")).unwrap();
     assert_eq!(try_it(), Some("in"));
     let outcome: Outcome<_> =
-        locks.with_named_lock(&name, SOON, |_| Ok(thread::scope(|scope| scope.spawn(try_it).join().unwrap())));
+        locks.with_named_lock(&name, AMPLE_TIME, |_| Ok(thread::scope(|scope| scope.spawn(try_it).join().unwrap())));
     assert_eq!(outcome.unwrap(), None);
     let elsewhere = hold_elsewhere(name.as_str());
     assert_eq!(try_it(), None);

@@ -11,7 +11,7 @@ use diesel::{
 use diesel_named_lock::{NamedLock, NamedLockError, pool::NamedLockPool};
 use log::Level;
 
-use testkit::{backend::DbConnection, logged::logged, world::*};
+use testkit::{backend::DbConnection, common::*, logged::logged};
 
 use crate::fixture::*;
 
@@ -19,7 +19,7 @@ const SIZE: u32 = 4;
 
 /// Returns a pool and the ids of its connections. All connections are idle, and the pool doesn't ping them at checkout.
 fn pool_of_idle_connections() -> (Locks, Vec<u64>) {
-    let builder = Pool::builder().max_size(SIZE).test_on_check_out(false).connection_timeout(SOON);
+    let builder = Pool::builder().max_size(SIZE).test_on_check_out(false).connection_timeout(AMPLE_TIME);
     let pool = builder.build(Manager::new(server().url())).unwrap();
     let mut conns: Vec<_> = (0..SIZE).map(|_| pool.get().unwrap()).collect();
     let ids = conns.iter_mut().map(id).collect();
@@ -34,7 +34,7 @@ fn connections_whose_sessions_were_killed_are_replaced() {
     ids.iter().for_each(|&id| kill(id));
     wait_until("the killed sessions to be gone", || ids.iter().all(|&id| !is_alive(id)));
     for _ in 0..SIZE {
-        let session = locks.with_named_lock(&name, SOON, |conn| Outcome::Ok(id(conn))).unwrap();
+        let session = locks.with_named_lock(&name, AMPLE_TIME, |conn| Outcome::Ok(id(conn))).unwrap();
         assert!(!ids.contains(&session));
     }
     assert_free(name.as_str());
@@ -63,20 +63,20 @@ fn connections_that_were_idle_for_too_long_are_replaced() {
 #[test]
 fn if_no_connection_can_be_opened_the_section_fails_at_its_own_timeout() {
     let server = test_server::Server::start(server().product()).unwrap();
-    let builder = Pool::builder().max_size(2).test_on_check_out(false).connection_timeout(SOON);
+    let builder = Pool::builder().max_size(2).test_on_check_out(false).connection_timeout(AMPLE_TIME);
     let locks = NamedLockPool::new(builder.build(Manager::new(server.url())).unwrap());
     let name = lock_name("down");
-    locks.with_named_lock(&name, SOON, |_| Outcome::Ok(())).unwrap();
+    locks.with_named_lock(&name, AMPLE_TIME, |_| Outcome::Ok(())).unwrap();
     drop(server);
     // The timeout is long enough to try each dead connection first, even on a busy machine.
-    let (start, timeout) = (Instant::now(), SOON / 2);
+    let (start, timeout) = (Instant::now(), AMPLE_TIME / 2);
     let outcome: Outcome<()> = locks.with_named_lock(&name, timeout, |_| unreachable!("no server"));
     match outcome {
         Err(NamedLockError::NoConnection { waited, in_queue, .. }) => assert!(waited > in_queue, "{waited:?}"),
         other => panic!("{other:?}"),
     }
     let waited = start.elapsed();
-    assert!(waited >= timeout && waited < SOON, "{waited:?}, and the pool's own timeout is {SOON:?}");
+    assert!(waited >= timeout && waited < AMPLE_TIME, "{waited:?}, and the pool's own timeout is {AMPLE_TIME:?}");
 }
 
 #[derive(Debug)]
@@ -108,10 +108,10 @@ fn if_every_connection_is_dead_a_section_tries_the_pool_size_plus_one_and_logs_e
 #[test]
 fn a_session_that_is_killed_while_it_waits_is_replaced() {
     // The pool uses its own database, so that the process list can distinguish its sessions from those of other tests.
-    let (name, database) = (lock_name("waiter_killed"), fresh("waiter_killed"));
+    let (name, database) = (lock_name("waiter_killed"), unique_name("waiter_killed"));
     connect().batch_execute(&format!("CREATE DATABASE {database}")).unwrap();
     let customizer = Box::new(UsesDatabase(database.clone()));
-    let builder = Pool::builder().max_size(2).connection_customizer(customizer).connection_timeout(SOON);
+    let builder = Pool::builder().max_size(2).connection_customizer(customizer).connection_timeout(AMPLE_TIME);
     let locks = NamedLockPool::new(builder.build(Manager::new(server().url())).unwrap());
     let lock = NamedLock::new(&name).unwrap().timeout(PATIENCE);
     let elsewhere = hold_elsewhere(name.as_str());

@@ -9,7 +9,7 @@ use std::{
 
 use diesel_named_lock::{NamedLock, NamedLockError, pool::NamedLockPool};
 
-use testkit::world::*;
+use testkit::common::*;
 
 use crate::fixture::*;
 
@@ -51,7 +51,7 @@ fn time_out_after(timeout: Duration, locks: &Locks, name: impl AsRef<str>) -> Ou
 #[test]
 fn a_timeout_in_the_queue_reports_the_time_and_the_holder_without_a_checkout() {
     let (locks, name) = (with_unlimited_hand_offs(1), lock_name("in_queue"));
-    let outcome = locks.with_named_lock(&name, SOON, |conn| {
+    let outcome = locks.with_named_lock(&name, AMPLE_TIME, |conn| {
         let waits = || time_out(&locks, &name);
         Outcome::Ok((id(conn), thread::scope(|scope| scope.spawn(waits).join().unwrap())))
     });
@@ -169,10 +169,10 @@ fn a_no_wait_section_still_waits_for_a_connection_until_the_timeout_of_the_pool(
     };
     let name = lock_name("no_wait");
     let locks = pool(SHORT);
-    let _all = locks.pool().get_timeout(SOON).unwrap();
+    let _all = locks.pool().get_timeout(AMPLE_TIME).unwrap();
     let outcome: Outcome<Option<()>> = locks.try_with_named_lock(&name, |_| unreachable!("there is no connection"));
     assert!(matches!(outcome, Err(NamedLockError::NoConnection { waited, .. }) if waited >= SHORT), "{outcome:?}");
-    let locks = pool(SOON);
+    let locks = pool(AMPLE_TIME);
     let all = locks.pool().get().unwrap();
     let outcome = thread::scope(|scope| {
         let lock = NamedLock::new(&name).unwrap().no_wait();
@@ -205,6 +205,6 @@ fn wait_forever_acquires_the_lock_once_it_is_free() {
 fn an_invalid_name_is_refused_before_the_checkout() {
     let locks = with_unlimited_hand_offs(1);
     let _all = locks.pool().get().unwrap();
-    let outcome: Outcome<()> = locks.with_named_lock("", SOON, |_| unreachable!("no name"));
+    let outcome: Outcome<()> = locks.with_named_lock("", AMPLE_TIME, |_| unreachable!("no name"));
     assert!(matches!(outcome, Err(NamedLockError::InvalidName(_))), "{outcome:?}");
 }

@@ -15,7 +15,7 @@ use diesel::{
 };
 use diesel_named_lock::{LockName, NamedLockError, pool::NamedLockPool};
 
-use testkit::world::*;
+use testkit::common::*;
 
 use crate::fixture::*;
 
@@ -71,7 +71,7 @@ fn a_lock_acquired_again_with_raw_sql_is_handed_off_and_free_at_the_end() {
 
 #[test]
 fn a_transaction_left_open_is_rolled_back_before_the_next_section() {
-    let table = fresh("left_open");
+    let table = unique_name("left_open");
     sql_query(format!("CREATE TABLE {table} (n INT) ENGINE=InnoDB")).execute(&mut connect()).unwrap();
     let (outcome, _) = run_before_a_waiter("left_open", |conn, _| {
         begin(conn).unwrap();
@@ -96,7 +96,7 @@ fn panic_before_a_waiter(what: &str, first: impl FnOnce(&mut Conn) + Send) {
     let (entered, has_entered) = mpsc::channel();
     thread::scope(|scope| {
         let panics = || {
-            locks.with_named_lock(&name, SOON, |conn| -> Outcome<()> {
+            locks.with_named_lock(&name, AMPLE_TIME, |conn| -> Outcome<()> {
                 entered.send(()).unwrap();
                 wait_until_queued(&locks, &name, 1);
                 first(conn);
@@ -104,8 +104,8 @@ fn panic_before_a_waiter(what: &str, first: impl FnOnce(&mut Conn) + Send) {
             })
         };
         let panics = scope.spawn(panics);
-        has_entered.recv_timeout(SOON).expect("the first one gets in");
-        let next = scope.spawn(|| locks.with_named_lock(&name, SOON, |conn| Outcome::Ok(id(conn))));
+        has_entered.recv_timeout(AMPLE_TIME).expect("the first one gets in");
+        let next = scope.spawn(|| locks.with_named_lock(&name, AMPLE_TIME, |conn| Outcome::Ok(id(conn))));
         assert_eq!(panics.join().unwrap_err().downcast_ref(), Some(&"on purpose"));
         let session = next.join().unwrap().unwrap();
         assert!(is_alive(session));
@@ -120,10 +120,10 @@ fn after_a_panic_in_the_closure_the_next_thread_gets_the_lock() {
 
 #[test]
 fn a_raw_transaction_open_at_a_panic_is_not_committed_by_the_next_user_of_the_pool() {
-    let (locks, name, table) = (with_unlimited_hand_offs(1), lock_name("raw_panic"), fresh("raw_panic"));
+    let (locks, name, table) = (with_unlimited_hand_offs(1), lock_name("raw_panic"), unique_name("raw_panic"));
     connect().batch_execute(&format!("CREATE TABLE {table} (a INT) ENGINE = InnoDB")).unwrap();
     let section = || {
-        locks.with_named_lock(&name, SOON, |conn| -> Outcome<()> {
+        locks.with_named_lock(&name, AMPLE_TIME, |conn| -> Outcome<()> {
             conn.batch_execute("BEGIN")?;
             sql_query(format!("INSERT INTO {table} VALUES (1)")).execute(conn)?;
             panic_on_purpose()
@@ -160,7 +160,7 @@ fn after_a_section_in_a_destructor_during_a_panic_the_next_thread_holds_the_lock
     let (entered, has_entered) = mpsc::channel();
     thread::scope(|scope| {
         let section = || {
-            locks.with_named_lock(&name, SOON, |_| {
+            locks.with_named_lock(&name, AMPLE_TIME, |_| {
                 entered.send(()).unwrap();
                 wait_until_queued(&locks, &name, 1);
                 Outcome::Ok(())
@@ -171,8 +171,8 @@ fn after_a_section_in_a_destructor_during_a_panic_the_next_thread_holds_the_lock
             panic_on_purpose();
         };
         let panics = scope.spawn(panics);
-        has_entered.recv_timeout(SOON).expect("the first one gets in");
-        let next = locks.with_named_lock(&name, SOON, |conn| {
+        has_entered.recv_timeout(AMPLE_TIME).expect("the first one gets in");
+        let next = locks.with_named_lock(&name, AMPLE_TIME, |conn| {
             assert_eq!(holder(name.as_str()), Some(id(conn)));
             Outcome::Ok(())
         });
@@ -187,7 +187,7 @@ fn an_error_of_the_closure_is_returned_and_the_lock_is_handed_off() {
     let (locks, name) = (with_unlimited_hand_offs(1), lock_name("work_error"));
     let (entered, has_entered) = mpsc::channel();
     let fails = || {
-        locks.with_named_lock(&name, SOON, |conn| -> Outcome<()> {
+        locks.with_named_lock(&name, AMPLE_TIME, |conn| -> Outcome<()> {
             entered.send(id(conn)).unwrap();
             wait_until_queued(&locks, &name, 1);
             sql_query("SELECT nonsense").execute(conn)?;
@@ -196,8 +196,8 @@ fn an_error_of_the_closure_is_returned_and_the_lock_is_handed_off() {
     };
     thread::scope(|scope| {
         let fails = scope.spawn(fails);
-        let session = has_entered.recv_timeout(SOON).expect("the first one gets in");
-        let next = scope.spawn(|| locks.with_named_lock(&name, SOON, |conn| Outcome::Ok(id(conn))));
+        let session = has_entered.recv_timeout(AMPLE_TIME).expect("the first one gets in");
+        let next = scope.spawn(|| locks.with_named_lock(&name, AMPLE_TIME, |conn| Outcome::Ok(id(conn))));
         let outcome = fails.join().unwrap();
         assert!(matches!(outcome, Err(NamedLockError::Database(_))), "{outcome:?}");
         assert_eq!(next.join().unwrap().unwrap(), session, "the same session");
@@ -207,7 +207,7 @@ fn an_error_of_the_closure_is_returned_and_the_lock_is_handed_off() {
 
 #[test]
 fn a_transaction_is_committed_before_the_next_section_begins() {
-    let table = fresh("committed");
+    let table = unique_name("committed");
     sql_query(format!("CREATE TABLE {table} (n INT) ENGINE=InnoDB")).execute(&mut connect()).unwrap();
     let (locks, name) = (NamedLockPool::new(pool(4)), lock_name("committed"));
     let count = format!("SELECT COUNT(*) AS number FROM {table}");

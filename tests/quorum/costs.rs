@@ -6,8 +6,8 @@ use diesel_named_lock::{
     quorum::{Quorum, QuorumError},
 };
 use testkit::{
+    common::{AMPLE_TIME, Manager, PATIENCE, unique_name, wait_until},
     round_trips::{session_status, statement_counts},
-    world::{Manager, PATIENCE, SOON, fresh, wait_until},
 };
 
 use crate::fixture::*;
@@ -43,10 +43,12 @@ fn a_section_makes_no_temporary_table() {
 }
 
 fn assert_round_trips(expected: i64, builder: impl Fn() -> Builder<Manager>, result: Result<(), ()>) {
-    let pool = |url| builder().max_size(1).connection_timeout(SOON).build(Manager::new(url)).unwrap();
+    let pool = |url| builder().max_size(1).connection_timeout(AMPLE_TIME).build(Manager::new(url)).unwrap();
     let pools = urls(servers()).map(pool);
-    let (quorum, lock) =
-        (builder_for_pools(&pools).answer_within(PATIENCE).build().unwrap(), lock(&fresh("counted")).wait_forever());
+    let (quorum, lock) = (
+        builder_for_pools(&pools).answer_within(PATIENCE).build().unwrap(),
+        lock(&unique_name("counted")).wait_forever(),
+    );
     let section = || {
         let returned = quorum.run(&lock, |_| result.map_err(|()| anyhow::anyhow!("sold out")));
         assert_eq!(returned.map_err(|error| error.to_string()), result.map_err(|()| "sold out".to_owned()));

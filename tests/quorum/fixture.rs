@@ -15,8 +15,8 @@ use test_server::Server;
 pub use testkit::clusters::{connect_to, kill_9, process_list, signal, wait_until_waiting_on};
 use testkit::{
     backend::DbConnection,
-    clusters::{side_by_side, start},
-    world::{Manager, PATIENCE, SOON, fresh, get_lock, number, release_lock, wait_until},
+    clusters::{in_parallel, start},
+    common::{AMPLE_TIME, Manager, PATIENCE, get_lock, number, release_lock, unique_name, wait_until},
 };
 
 pub const NAMES: [&str; 3] = ["a", "b", "c"];
@@ -39,7 +39,7 @@ pub fn servers() -> &'static [Server; 3] {
 
 /// Starts three servers for a single test, which may stop, kill or reconfigure them.
 pub fn start_three_servers() -> [Server; 3] {
-    side_by_side(|_| start(&[]))
+    in_parallel(|_| start(&[]))
 }
 
 pub fn pool_to(url: &str) -> Pool<Manager> {
@@ -48,7 +48,7 @@ pub fn pool_to(url: &str) -> Pool<Manager> {
 
 /// Returns a builder with the settings of [`pool_to`], for a test that changes some of them.
 pub fn pool_builder() -> Builder<Manager> {
-    Pool::builder().max_size(8).min_idle(Some(0)).connection_timeout(SOON)
+    Pool::builder().max_size(8).min_idle(Some(0)).connection_timeout(AMPLE_TIME)
 }
 
 /// Returns a quorum builder with the nodes `a`, `b` and `c`, each with a new pool.
@@ -87,7 +87,7 @@ pub fn lock(name: &str) -> NamedLock {
 /// Returns a lock with a new name, for a section that must acquire all nodes or a particular node. A lock that was just
 /// used may still be held on one node, because a release does not wait for confirmations that it does not need.
 pub fn unheld_lock() -> NamedLock {
-    lock(&fresh("unheld"))
+    lock(&unique_name("unheld"))
 }
 
 /// Acquires the lock on the first node only, and returns the holding connection. Sections will wait on that node.

@@ -15,7 +15,7 @@ use test_server::Server;
 use testkit::{
     backend::Db,
     clusters::{WITHOUT_INNODB, kill_9, start, stop},
-    world::{PATIENCE, begin, fresh, is_mysql, number, panic_on_purpose, release_lock, skip, wait_until},
+    common::{PATIENCE, begin, is_mysql, number, panic_on_purpose, release_lock, skip, unique_name, wait_until},
 };
 
 use crate::fixture::*;
@@ -75,7 +75,7 @@ fn a_writable_server_without_innodb_is_chosen_as_home_over_one_with_innodb_read_
 #[test]
 fn a_section_that_waited_during_a_promotion_runs_on_the_promoted_server() {
     let (servers, ports) = primary_and_two_read_only_servers();
-    let (quorum, name) = (patient_quorum_of(&servers), fresh("waited"));
+    let (quorum, name) = (patient_quorum_of(&servers), unique_name("waited"));
     let mut first = hold_on_first_node(&servers, &name);
     thread::scope(|scope| {
         let waiting = scope.spawn(|| quorum.run(&lock(&name), |conn| Outcome::Ok(port(conn))));
@@ -90,7 +90,7 @@ fn a_section_that_waited_during_a_promotion_runs_on_the_promoted_server() {
 #[test]
 fn a_guard_moves_its_home_to_the_promoted_server_unless_a_transaction_is_open() {
     let (servers, ports) = primary_and_two_read_only_servers();
-    let (quorum, name) = (patient_quorum_of(&servers), fresh("promoted"));
+    let (quorum, name) = (patient_quorum_of(&servers), unique_name("promoted"));
     let mut guard = quorum.acquire(&lock(&name)).unwrap();
     let begun = guard.with_conn(|conn| begin(conn).map(|()| port(conn)));
     assert_eq!(begun.unwrap().unwrap(), ports[0]);
@@ -126,7 +126,7 @@ fn a_section_that_marks_its_connection_broken_is_ok_if_no_transaction_is_open() 
 
 #[test]
 fn a_home_that_is_lost_because_a_hook_panics_is_acquired_again() {
-    let (quorum, name) = (quorum(), fresh("hook"));
+    let (quorum, name) = (quorum(), unique_name("hook"));
     let mut guard = quorum.acquire(&lock(&name).idle_limit(SHORT_IDLE_LIMIT)).unwrap();
     let home = guard.with_conn(|conn| {
         let home = port(conn);
@@ -142,7 +142,7 @@ fn a_home_that_is_lost_because_a_hook_panics_is_acquired_again() {
 
 #[test]
 fn a_home_that_is_unreachable_for_the_idle_limit_frees_the_other_nodes() {
-    let (servers, name) = (start_three_servers(), fresh("stopped"));
+    let (servers, name) = (start_three_servers(), unique_name("stopped"));
     let (quorum, lock) = (quorum_of(&servers), lock(&name).idle_limit(Duration::from_secs(12)));
     let (stopped, is_stopped) = std::sync::mpsc::channel();
     thread::scope(|scope| {

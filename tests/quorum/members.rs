@@ -6,9 +6,9 @@ use diesel::{connection::SimpleConnection, r2d2::Pool};
 use diesel_named_lock::quorum::{NodeState, QuorumError};
 use testkit::{
     clusters::{resume, stop},
+    common::{AMPLE_TIME, LONG_PATIENCE, Manager, NEVER, PATIENCE, id, unique_name, wait_at_most, wait_until},
     interrupting::{ATTEMPTS, InterruptingProxy},
     proxy::Proxy,
-    world::{LONG_PATIENCE, Manager, NEVER, PATIENCE, SOON, fresh, id, wait_at_most, wait_until},
 };
 
 use crate::fixture::*;
@@ -26,7 +26,7 @@ fn shorten_first_wait_timeout(pool: &Pool<Manager>) {
 
 #[test]
 fn a_guard_notices_killed_sessions_and_survives_one_of_three_but_not_two() {
-    let (quorum, name) = (quorum(), fresh("sessions"));
+    let (quorum, name) = (quorum(), unique_name("sessions"));
     let often_checked = lock(&name).idle_limit(IDLE_LIMIT);
     let guard = quorum.acquire(&often_checked).unwrap();
     let held = holders(servers(), &name);
@@ -42,7 +42,7 @@ fn a_guard_notices_killed_sessions_and_survives_one_of_three_but_not_two() {
     let held = holders(servers(), &name);
     kill_session(&servers()[0], held[0].unwrap());
     kill_session(&servers()[2], held[2].unwrap());
-    assert!(guard.watch().lost(SOON), "in vain");
+    assert!(guard.watch().lost(AMPLE_TIME), "in vain");
     assert!(guard.is_lost());
     let refused = guard.with_conn(|_| unreachable!("it is lost")).map(|()| "run").expect_err("one of three");
     assert!(!refused.is_transient(), "{refused}");
@@ -60,7 +60,7 @@ fn a_guard_notices_killed_sessions_and_survives_one_of_three_but_not_two() {
 
 #[test]
 fn a_killed_session_on_the_home_is_noticed_while_the_closure_has_the_connection() {
-    let (quorum, name) = (quorum(), fresh("home_killed"));
+    let (quorum, name) = (quorum(), unique_name("home_killed"));
     let mut guard = quorum.acquire(&lock(&name).idle_limit(IDLE_LIMIT)).unwrap();
     let held = holders(servers(), &name);
     let watch = guard.watch();
@@ -68,7 +68,7 @@ fn a_killed_session_on_the_home_is_noticed_while_the_closure_has_the_connection(
         assert_eq!(Some(id(conn)), held[0]);
         kill_session(&servers()[0], held[0].unwrap());
         kill_session(&servers()[1], held[1].unwrap());
-        watch.lost(SOON)
+        watch.lost(AMPLE_TIME)
     });
     assert!(seen.unwrap(), "the loss was not noticed");
     assert_node_failed(&guard.release().expect_err("one of three"), "a", "lost before the end: connection ");
@@ -80,7 +80,7 @@ fn a_killed_session_on_the_home_is_noticed_while_the_closure_has_the_connection(
 #[test]
 fn a_home_that_is_unreachable_for_less_than_the_idle_limit_does_not_end_the_section() {
     let ([_, b, c], proxy) = (urls(servers()), InterruptingProxy::to(servers()[0].tcp_url()));
-    let (pools, name) = ([proxy.url(), b, c].map(pool_to), fresh("briefly_unreachable"));
+    let (pools, name) = ([proxy.url(), b, c].map(pool_to), unique_name("briefly_unreachable"));
     let quorum = builder_for_pools(&pools).answer_within(PATIENCE).build().unwrap();
     shorten_first_wait_timeout(&pools[0]);
     let mut guard = quorum.acquire(&lock(&name).idle_limit(NEVER)).unwrap();
@@ -103,7 +103,7 @@ fn the_home_stays_a_member_if_a_firewall_has_dropped_its_spare_connection() {
     const IDLE_LIMIT: Duration = Duration::from_secs(36);
 
     let (proxy, [_, b, c]) = (Proxy::to(&servers()[0]), urls(servers()));
-    let (pools, name) = ([proxy.url(), b, c].map(pool_to), fresh("forgotten"));
+    let (pools, name) = ([proxy.url(), b, c].map(pool_to), unique_name("forgotten"));
     // The check that hangs and its retry each get `answer_within`, so together they take at most a third of the idle
     // limit.
     let quorum = builder_for_pools(&pools).answer_within(IDLE_LIMIT / 6).build().unwrap();
@@ -124,9 +124,9 @@ fn the_home_stays_a_member_if_a_firewall_has_dropped_its_spare_connection() {
 
 #[test]
 fn a_watch_reports_the_lock_as_lost_once_the_guard_is_released() {
-    let guard = quorum().acquire(&lock(&fresh("watched"))).unwrap();
+    let guard = quorum().acquire(&lock(&unique_name("watched"))).unwrap();
     let watch = guard.watch();
-    let waits = thread::spawn(move || watch.lost(SOON));
+    let waits = thread::spawn(move || watch.lost(AMPLE_TIME));
     guard.release().unwrap();
     assert!(waits.join().unwrap());
 }
@@ -134,7 +134,7 @@ fn a_watch_reports_the_lock_as_lost_once_the_guard_is_released() {
 #[test]
 fn a_guard_survives_the_restart_of_each_node_one_at_a_time() {
     let mut servers = start_three_servers();
-    let (quorum, name) = (quorum_of(&servers), fresh("rolling"));
+    let (quorum, name) = (quorum_of(&servers), unique_name("rolling"));
     let mut guard = quorum.acquire(&lock(&name).idle_limit(IDLE_LIMIT)).unwrap();
     for node in [1, 0, 2] {
         kill_9(&servers[node]);
@@ -152,7 +152,7 @@ fn a_guard_survives_the_restart_of_each_node_one_at_a_time() {
 #[test]
 fn a_node_that_was_down_at_first_is_acquired_later() {
     let mut servers = start_three_servers();
-    let (quorum, name) = (quorum_of(&servers), fresh("late"));
+    let (quorum, name) = (quorum_of(&servers), unique_name("late"));
     kill_9(&servers[0]);
     let guard = quorum.acquire(&lock(&name).idle_limit(IDLE_LIMIT)).unwrap();
     assert_eq!(guard.nodes(), ["b", "c"]);
@@ -166,7 +166,7 @@ fn a_node_that_was_down_at_first_is_acquired_later() {
 #[test]
 fn a_node_that_hung_during_the_acquire_is_acquired_later_on_another_connection() {
     let ([a, _, c], proxy) = (urls(servers()), Proxy::to(&servers()[1]));
-    let (pools, name) = ([a, proxy.url(), c].map(pool_to), fresh("hung"));
+    let (pools, name) = ([a, proxy.url(), c].map(pool_to), unique_name("hung"));
     let quorum = builder_for_pools(&pools).answer_within(ANSWER_WITHIN).build().unwrap();
     // Open an idle connection, which is the only one that the partition affects. The worker that checks it out hangs
     // until the test ends.
@@ -184,7 +184,7 @@ fn a_node_that_hung_during_the_acquire_is_acquired_later_on_another_connection()
 /// short `wait_timeout`.
 #[test]
 fn a_node_that_is_acquired_again_counts_for_the_majority_before_its_own_next_check() {
-    let (pools, name) = (urls(servers()).map(pool_to), fresh("acquired_again"));
+    let (pools, name) = (urls(servers()).map(pool_to), unique_name("acquired_again"));
     let quorum = builder_for_pools(&pools).answer_within(PATIENCE).build().unwrap();
     pools.iter().for_each(shorten_first_wait_timeout);
     let guard = quorum.acquire(&lock(&name).idle_limit(NEVER)).unwrap();
@@ -200,13 +200,13 @@ fn a_node_that_is_acquired_again_counts_for_the_majority_before_its_own_next_che
 /// Acquiring the nodes again can't repair a lost lock, because another client may have held the lock in between.
 #[test]
 fn a_lock_that_was_lost_stays_lost_although_its_nodes_are_acquired_again() {
-    let (quorum, name) = (quorum(), fresh("regained"));
+    let (quorum, name) = (quorum(), unique_name("regained"));
     let guard = quorum.acquire(&lock(&name).idle_limit(IDLE_LIMIT)).unwrap();
     let before = holders(servers(), &name);
     for node in [1, 2] {
         kill_session(&servers()[node], before[node].unwrap());
     }
-    assert!(guard.watch().lost(SOON), "in vain");
+    assert!(guard.watch().lost(AMPLE_TIME), "in vain");
     wait_until("both to be acquired again", || holders(servers(), &name).iter().all(Option::is_some));
     assert!(guard.is_lost());
     guard.release().expect_err("it was lost");
@@ -216,7 +216,7 @@ fn a_lock_that_was_lost_stays_lost_although_its_nodes_are_acquired_again() {
 #[test]
 fn a_silent_node_that_kept_the_lock_becomes_a_member_again_when_it_responds() {
     let servers = start_three_servers();
-    let (quorum, name) = (quorum_of(&servers), fresh("awhile"));
+    let (quorum, name) = (quorum_of(&servers), unique_name("awhile"));
     let guard = quorum.acquire(&lock(&name).idle_limit(IDLE_LIMIT)).unwrap();
     let held = holders(&servers, &name);
     stop(&servers[2]);

@@ -13,9 +13,9 @@ use diesel::{
 use diesel_named_lock::quorum::{NodeState, QuorumBuilder, QuorumError};
 use testkit::{
     clusters::{resume, stop},
+    common::{Manager, NEVER, PATIENCE, id, number, panic_on_purpose, unique_name, wait_until},
     interrupting::InterruptingProxy,
     proxy::Proxy,
-    world::{Manager, NEVER, PATIENCE, fresh, id, number, panic_on_purpose, wait_until},
 };
 
 use crate::{checkouts::CheckoutLog, fixture::*};
@@ -39,7 +39,7 @@ fn a_node_that_refuses_connections_is_skipped_and_does_not_delay_the_next_sectio
         .answer_within(LONG_ANSWER_WITHIN)
         .build()
         .unwrap();
-    let name = fresh("refusing");
+    let name = unique_name("refusing");
     let guard = quorum.acquire(&lock(&name)).unwrap();
     assert_eq!(guard.nodes(), ["a", "b"]);
     guard.release().unwrap();
@@ -58,7 +58,7 @@ fn two_nodes_that_refuse_connections_cause_a_no_majority_error_without_a_lock_re
     proxy.interrupt(1, "GET_LOCK(");
     let quorum =
         builder_for_urls([proxy.url(), &refusing, &refusing]).answer_within(Duration::from_secs(2)).build().unwrap();
-    let name = fresh("alone");
+    let name = unique_name("alone");
     // The error must include the connection failures of `b` and `c`, even if the last attempt skipped those nodes. Node
     // `a` must have connected, because otherwise it could not have received a request anyway. On a busy machine, any
     // node may first be reported as silent instead, so retry.
@@ -131,7 +131,7 @@ fn with_proxy_to_b(test: impl FnOnce(&TestQuorum, &Proxy, &str)) {
     let [a, _, c] = urls(servers());
     let pools = [a, proxy.url(), c].map(pool_to);
     let quorum = builder_for_pools(&pools).answer_within(LONG_ANSWER_WITHIN).build().unwrap();
-    let name = fresh("silent");
+    let name = unique_name("silent");
     quorum.run(&lock(&name), |_| Outcome::Ok(())).expect("a section");
     wait_until("an idle connection", || pools.iter().all(|pool| pool.state().idle_connections > 0));
     test(&quorum, &proxy, &name);
@@ -177,7 +177,7 @@ fn a_section_that_waits_on_the_first_node_uses_the_others_if_that_node_goes_sile
     let sessions = conns.each_mut().map(id);
     drop(conns);
     let waiting = builder_for_pools(&pools).answer_within(ANSWER_WITHIN).build().unwrap();
-    let (holding, name) = (quorum(), fresh("silent_first"));
+    let (holding, name) = (quorum(), unique_name("silent_first"));
     let held = holding.acquire(&lock(&name)).unwrap();
     // Use a timeout that never expires, so that only the node's silence can end the wait.
     let long_wait = lock(&name).timeout(NEVER);
@@ -196,7 +196,7 @@ fn a_section_that_waits_on_the_first_node_uses_the_others_if_that_node_goes_sile
 fn two_nodes_on_the_same_server_are_refused_with_an_error_that_names_both() {
     let [a, b, _] = urls(servers());
     let quorum = builder_for_urls([a, b, a]).answer_within(PATIENCE).build().unwrap();
-    let error = quorum.run(&lock(&fresh("same")), |_| Outcome::Ok(())).expect_err("no quorum");
+    let error = quorum.run(&lock(&unique_name("same")), |_| Outcome::Ok(())).expect_err("no quorum");
     let QuorumError::SameServer { first, second, .. } = &error else { panic!("{error}") };
     assert_eq!([first.as_str(), second], ["a", "c"]);
 }
@@ -207,9 +207,9 @@ fn a_node_whose_pool_now_connects_to_a_different_server_is_skipped() {
     let proxy = Proxy::to(&servers()[1]);
     let [a, _, c] = urls(servers());
     let quorum = builder_for_urls([a, proxy.url(), c]).answer_within(PATIENCE).build().unwrap();
-    let name = fresh("moved");
+    let name = unique_name("moved");
     quorum.run(&lock(&name), |_| Outcome::Ok(())).unwrap();
-    proxy.lead_to(&fourth);
+    proxy.redirect_to(&fourth);
     proxy.close();
     let guard = quorum.acquire(&lock(&name)).unwrap();
     assert_eq!(guard.nodes(), ["a", "c"]);
@@ -220,7 +220,7 @@ fn a_node_whose_pool_now_connects_to_a_different_server_is_skipped() {
         .build()
         .unwrap();
     all_moved.run(&lock(&name), |_| Outcome::Ok(())).expect("for a quorum of its own, it has always been there");
-    proxy.lead_to(&servers()[1]);
+    proxy.redirect_to(&servers()[1]);
     proxy.close();
     let waiting = lock(&name).timeout(Duration::from_secs(1));
     let error = all_moved.run(&waiting, |_| Outcome::Ok(())).expect_err("one of three");
@@ -255,7 +255,7 @@ fn the_home_is_the_first_writable_node_unless_a_home_is_configured() {
 #[test]
 fn a_section_survives_the_crash_of_one_node_but_not_of_two() {
     let mut servers = start_three_servers();
-    let (quorum, name) = (quorum_of(&servers), fresh("killed"));
+    let (quorum, name) = (quorum_of(&servers), unique_name("killed"));
     let one = quorum.run(&lock(&name), |_| {
         kill_9(&servers[2]);
         Outcome::Ok(())
@@ -279,7 +279,7 @@ fn a_section_survives_the_crash_of_one_node_but_not_of_two() {
 #[test]
 fn a_node_that_was_restarted_during_a_section_does_not_confirm_the_release() {
     let mut servers = start_three_servers();
-    let (quorum, name) = (quorum_of(&servers), fresh("restarted"));
+    let (quorum, name) = (quorum_of(&servers), unique_name("restarted"));
     // With this idle limit, no periodic check is due during the test, so only the release can notice the restarts.
     let guard = quorum.acquire(&lock(&name).idle_limit(NEVER)).unwrap();
     for node in [1, 2] {
@@ -295,7 +295,7 @@ fn a_node_that_was_restarted_during_a_section_does_not_confirm_the_release() {
 #[test]
 fn a_node_that_is_suspended_during_a_section_frees_the_lock_after_it_resumes() {
     let servers = start_three_servers();
-    let (quorum, name) = (quorum_of(&servers), fresh("stopped"));
+    let (quorum, name) = (quorum_of(&servers), unique_name("stopped"));
     for node in [2, 0] {
         let section = quorum.run(&lock(&name), |_| {
             stop(&servers[node]);
@@ -330,7 +330,7 @@ fn a_node_whose_old_connections_hang_forever_is_used_again_on_new_connections() 
 
     let proxy = Proxy::to(&servers()[1]);
     let [a, _, c] = urls(servers());
-    let (pools, name) = ([a, proxy.url(), c].map(pool_to), fresh("for_ever"));
+    let (pools, name) = ([a, proxy.url(), c].map(pool_to), unique_name("for_ever"));
     let pool = &pools[1];
     let quorum = builder_for_pools(&pools).answer_within(SHORT_ANSWER_WITHIN).build().unwrap();
     drop([(); 5].map(|()| pool.get().expect("a connection")));
@@ -349,7 +349,7 @@ fn a_node_with_32_detached_workers_is_skipped_until_they_get_their_responses() {
     let pools = [servers()[0].url(), b.url(), c.url()].map(pool);
     // Use a long response time limit, because all 32 releases need a timely response from both `a` and `c`.
     let quorum = builder_for_pools(&pools).answer_within(LONG_ANSWER_WITHIN).build().unwrap();
-    let name = fresh("waited_for");
+    let name = unique_name("waited_for");
     let guards: Vec<_> = (0..32).map(|each| quorum.acquire(&lock(&format!("{name}_{each}"))).unwrap()).collect();
     b.partition();
     guards.into_iter().for_each(|guard| guard.release().expect("two have confirmed"));

@@ -8,7 +8,7 @@ use diesel_named_lock::{
     permits::{Permits, SharedLock},
     quorum::{InvalidQuorum, Quorum, QuorumBuilder, QuorumError},
 };
-use testkit::world::Manager;
+use testkit::common::Manager;
 
 use crate::fixture::pool_to;
 

@@ -19,13 +19,13 @@ use diesel_named_lock::{
 };
 use testkit::{
     backend::DbConnection,
+    common::{
+        Manager, PATIENCE, begin, during_a_panic, get_lock, id, number, panic_on_purpose, release_lock, unique_name,
+        wait_until,
+    },
     failing::*,
     hooks::before_each_statement,
     interrupting::{ATTEMPTS, InterruptingProxy},
-    world::{
-        Manager, PATIENCE, begin, during_a_panic, fresh, get_lock, id, number, panic_on_purpose, release_lock,
-        wait_until,
-    },
 };
 
 use crate::fixture::*;
@@ -34,7 +34,7 @@ type Outcome<T = ()> = Result<T, QuorumError>;
 
 #[test]
 fn the_lock_is_held_on_all_nodes_and_the_closure_gets_the_holding_session_of_the_first() {
-    let (quorum, name) = (quorum(), fresh("held"));
+    let (quorum, name) = (quorum(), unique_name("held"));
     let session = quorum.run(&lock(&name), |conn| {
         let held = holders(servers(), &name);
         assert!(held.iter().all(Option::is_some), "{held:?}");
@@ -47,7 +47,7 @@ fn the_lock_is_held_on_all_nodes_and_the_closure_gets_the_holding_session_of_the
 
 #[test]
 fn the_closures_error_is_returned_and_the_lock_is_released() {
-    let (quorum, name) = (quorum(), fresh("error"));
+    let (quorum, name) = (quorum(), unique_name("error"));
     let outcome: Outcome = quorum.run(&lock(&name), |conn| {
         sql_query("SELECT * FROM no_such_table").execute(conn)?;
         Ok(())
@@ -58,14 +58,14 @@ fn the_closures_error_is_returned_and_the_lock_is_released() {
 
 #[test]
 fn a_section_in_a_destructor_during_a_panic_succeeds() {
-    let (quorum, name) = (quorum(), fresh("destructor"));
+    let (quorum, name) = (quorum(), unique_name("destructor"));
     during_a_panic(|| quorum.run(&lock(&name), |_| Outcome::Ok(()))).unwrap();
     assert_free(servers(), &name);
 }
 
 #[test]
 fn a_guard_in_a_destructor_during_a_panic_runs_several_transactions() {
-    let (quorum, name) = (quorum(), fresh("destructor_guard"));
+    let (quorum, name) = (quorum(), unique_name("destructor_guard"));
     let mut guard = quorum.acquire(&lock(&name)).unwrap();
     let transaction = |()| guard.with_conn(|conn| conn.transaction(|conn| conn.batch_execute("DO 0")));
     for result in during_a_panic(|| [(); 2].map(transaction)) {
@@ -76,7 +76,7 @@ fn a_guard_in_a_destructor_during_a_panic_runs_several_transactions() {
 
 #[test]
 fn the_lock_is_free_after_a_panic_in_the_closure() {
-    let (quorum, name) = (quorum(), fresh("panic"));
+    let (quorum, name) = (quorum(), unique_name("panic"));
     let section = || quorum.run(&lock(&name), |_| -> Outcome { panic_on_purpose() });
     catch_unwind(AssertUnwindSafe(section)).expect_err("the panic");
     assert_free(servers(), &name);
@@ -85,7 +85,7 @@ fn the_lock_is_free_after_a_panic_in_the_closure() {
 
 #[test]
 fn a_transaction_that_is_left_open_is_rolled_back_before_any_node_is_released() {
-    let (quorum, name, table) = (quorum(), fresh("open"), fresh("left_open"));
+    let (quorum, name, table) = (quorum(), unique_name("open"), unique_name("left_open"));
     let mut home = connect_to(&servers()[0]);
     home.batch_execute(&format!("CREATE TABLE {table} (n INT PRIMARY KEY)")).unwrap();
     let mut other = connect_to(&servers()[2]);
@@ -111,7 +111,7 @@ fn a_transaction_that_is_left_open_is_rolled_back_before_any_node_is_released() 
 
 #[test]
 fn a_timeout_error_reports_the_holder_on_each_node() {
-    let (one, other, name) = (quorum(), quorum(), fresh("busy"));
+    let (one, other, name) = (quorum(), quorum(), unique_name("busy"));
     let held = one.acquire(&lock(&name)).unwrap();
     let expected = holders(servers(), &name);
     let started = Instant::now();
@@ -130,7 +130,7 @@ fn a_timeout_error_reports_the_holder_on_each_node() {
 
 #[test]
 fn with_two_busy_nodes_try_run_releases_the_first_node_and_acquire_waits_for_the_second() {
-    let (quorum, name) = (quorum(), fresh("minority"));
+    let (quorum, name) = (quorum(), unique_name("minority"));
     let [mut second, _third] = [1, 2].map(|node| {
         let mut conn = connect_to(&servers()[node]);
         assert_eq!(get_lock(&mut conn, &name, 0), Some(1));
@@ -153,7 +153,7 @@ fn with_two_busy_nodes_try_run_releases_the_first_node_and_acquire_waits_for_the
 #[test]
 fn a_session_is_killed_if_setting_its_timeouts_acquiring_or_releasing_fails() {
     for (times, sql) in [(ATTEMPTS, "SET SESSION wait_timeout"), (1, "GET_LOCK("), (1 + ATTEMPTS, "RELEASE_LOCK(")] {
-        let (name, proxy) = (fresh("interrupted"), InterruptingProxy::to(servers()[2].tcp_url()));
+        let (name, proxy) = (unique_name("interrupted"), InterruptingProxy::to(servers()[2].tcp_url()));
         let [a, b, _] = urls(servers());
         let pools = [a, b, proxy.url()].map(pool_to);
         let session = id(&mut pools[2].get().unwrap());
@@ -168,7 +168,7 @@ fn a_session_is_killed_if_setting_its_timeouts_acquiring_or_releasing_fails() {
 
 #[test]
 fn a_section_that_does_not_wait_runs_only_if_the_lock_is_free() {
-    let (one, other, name) = (quorum(), quorum(), fresh("try"));
+    let (one, other, name) = (quorum(), quorum(), unique_name("try"));
     assert_eq!(other.try_run(&lock(&name), |_| Outcome::Ok(7)).unwrap(), Some(7));
     let held = one.acquire(&lock(&name)).unwrap();
     assert_eq!(other.try_run(&lock(&name), |_| Outcome::Ok(7)).unwrap(), None);
@@ -180,9 +180,9 @@ fn a_section_that_does_not_wait_runs_only_if_the_lock_is_free() {
 
 #[test]
 fn a_nested_section_is_refused_for_the_same_lock_but_runs_for_another_lock() {
-    let (quorum, name) = (quorum(), fresh("inner"));
+    let (quorum, name) = (quorum(), unique_name("inner"));
     let inner = quorum.run(&lock(&name), |_| {
-        quorum.run(&lock(&fresh("another")), |_| Outcome::Ok(()))?;
+        quorum.run(&lock(&unique_name("another")), |_| Outcome::Ok(()))?;
         quorum.run(&lock(&name), |_| Outcome::Ok(()))
     });
     let refused = inner.expect_err("it would wait for itself");
@@ -195,7 +195,7 @@ fn sections_of_several_quorums_and_threads_never_overlap() {
     const THREADS: u32 = 2;
     const ROUNDS: u32 = 8;
 
-    let (name, inside, sum) = (fresh("contended"), AtomicU32::new(0), AtomicU32::new(0));
+    let (name, inside, sum) = (unique_name("contended"), AtomicU32::new(0), AtomicU32::new(0));
     thread::scope(|scope| {
         for _ in 0..PROCESSES {
             let quorum = quorum();
@@ -221,7 +221,7 @@ fn sections_of_several_quorums_and_threads_never_overlap() {
 
 #[test]
 fn sessions_return_to_their_pools_with_their_original_wait_timeout() {
-    let name = fresh("timeouts");
+    let name = unique_name("timeouts");
     let pools = urls(servers()).map(pool_to);
     let timeouts = || {
         let wait = "SELECT @@session.wait_timeout AS number";
@@ -239,8 +239,8 @@ fn sessions_return_to_their_pools_with_their_original_wait_timeout() {
 fn an_exhausted_pool_is_reported_and_its_node_is_not_marked_as_down() {
     let pools = urls(servers()).map(|url| Pool::builder().max_size(1).build_unchecked(Manager::new(url)));
     let quorum_with_limit = |within| builder_for_pools(&pools).answer_within(within).build().unwrap();
-    let guard = quorum_with_limit(PATIENCE).acquire(&lock(&fresh("first"))).unwrap();
-    let (second, mut reporting_quorum) = (lock(&fresh("second")).timeout(Duration::ZERO), None);
+    let guard = quorum_with_limit(PATIENCE).acquire(&lock(&unique_name("first"))).unwrap();
+    let (second, mut reporting_quorum) = (lock(&unique_name("second")).timeout(Duration::ZERO), None);
     // A worker has only the last tenth of the response time limit to report an exhausted pool. On a busy machine it may
     // be too late, and the node is then reported as silent, so retry.
     wait_until("all nodes to be told as without a connection", || {
@@ -260,7 +260,7 @@ fn an_exhausted_pool_is_reported_and_its_node_is_not_marked_as_down() {
 #[test]
 fn a_node_does_not_count_as_silent_while_a_section_waits_on_its_only_connection() {
     let pools = urls(servers()).map(|url| Pool::builder().max_size(1).build_unchecked(Manager::new(url)));
-    let name = fresh("only_one");
+    let name = unique_name("only_one");
     let _first = hold_on_first_node(servers(), &name);
     // During its wait of 16 seconds, the section probes the node three times. Each probe has only a tenth of the
     // response time limit to report that the pool is exhausted. That may be too short on a busy machine, so retry.
@@ -273,7 +273,7 @@ fn a_node_does_not_count_as_silent_while_a_section_waits_on_its_only_connection(
 
 #[test]
 fn a_quorum_error_can_be_wrapped_in_a_diesel_error_and_converted_back() {
-    let (holding, name) = (quorum(), fresh("travels"));
+    let (holding, name) = (quorum(), unique_name("travels"));
     let held = holding.acquire(&lock(&name)).unwrap();
     let second = lock(&name).timeout(Duration::from_millis(10));
     let outcome: QueryResult<()> = quorum().run(&second, |_| unreachable!("it is held"));
@@ -287,7 +287,7 @@ fn a_quorum_error_can_be_wrapped_in_a_diesel_error_and_converted_back() {
 #[test]
 fn all_nodes_are_members_after_a_wait_that_outlasts_the_idle_limit() {
     let quorum = builder_for_urls(urls(servers())).answer_within(Duration::from_secs(6)).build().unwrap();
-    let name = fresh("long_wait");
+    let name = unique_name("long_wait");
     let mut first = hold_on_first_node(servers(), &name);
     thread::scope(|scope| {
         let next = scope.spawn(|| {
@@ -305,7 +305,7 @@ fn all_nodes_are_members_after_a_wait_that_outlasts_the_idle_limit() {
 
 #[test]
 fn a_guard_that_is_used_again_and_again_keeps_its_home() {
-    let (quorum, name) = (quorum(), fresh("used"));
+    let (quorum, name) = (quorum(), unique_name("used"));
     let mut guard = quorum.acquire(&lock(&name).idle_limit(SHORT_IDLE_LIMIT)).unwrap();
     let home = guard.with_conn(id).unwrap();
     let start = Instant::now();
@@ -321,7 +321,7 @@ fn a_guard_that_is_used_again_and_again_keeps_its_home() {
 
 #[test]
 fn a_closure_may_leave_its_connection_unused_for_most_of_the_idle_limit() {
-    let (quorum, name, limit) = (quorum(), fresh("alone"), SHORT_IDLE_LIMIT);
+    let (quorum, name, limit) = (quorum(), unique_name("alone"), SHORT_IDLE_LIMIT);
     let mut guard = quorum.acquire(&lock(&name).idle_limit(limit)).unwrap();
     // A silent member counts as lost after two thirds of the idle limit, so leave the connection unused for longer than
     // that. Stay well below the whole limit, because on a busy machine the session could time out before its next
@@ -336,7 +336,7 @@ fn a_closure_may_leave_its_connection_unused_for_most_of_the_idle_limit() {
 
 #[test]
 fn a_transaction_that_is_left_open_on_a_lost_home_is_reported() {
-    let (quorum, name) = (quorum(), fresh("open_lost"));
+    let (quorum, name) = (quorum(), unique_name("open_lost"));
     let outcome: Outcome = quorum.run(&lock(&name), |conn| {
         begin(conn)?;
         kill_session(&servers()[0], id(conn));
@@ -349,7 +349,7 @@ fn a_transaction_that_is_left_open_on_a_lost_home_is_reported() {
 
 #[test]
 fn a_transaction_that_a_later_closure_commits_is_not_reported_as_left_open() {
-    let (quorum, name) = (quorum(), fresh("ended_later"));
+    let (quorum, name) = (quorum(), unique_name("ended_later"));
     let mut guard = quorum.acquire(&lock(&name)).unwrap();
     guard.with_conn(begin).unwrap().unwrap();
     let home = guard.with_conn(|conn| {
@@ -363,7 +363,7 @@ fn a_transaction_that_a_later_closure_commits_is_not_reported_as_left_open() {
 
 #[test]
 fn a_panic_in_the_closure_ends_the_homes_session_so_that_the_pool_cannot_reuse_it() {
-    let (name, pools) = (fresh("panic_in_transaction"), urls(servers()).map(pool_to));
+    let (name, pools) = (unique_name("panic_in_transaction"), urls(servers()).map(pool_to));
     let quorum = builder_for_pools(&pools).answer_within(PATIENCE).build().unwrap();
     let mut session = 0;
     let section = || {
@@ -388,12 +388,12 @@ fn the_next_section_can_execute_a_cached_statement_that_has_failed() {
         let pool = |url| Pool::builder().max_size(1).build(Manager::new(url)).unwrap();
         let quorum = builder_for_pools(&urls.map(pool)).answer_within(PATIENCE).build().unwrap();
         assert!(quorum.run(&unheld_lock(), failing_query).is_err());
-        assert_eq!(quorum.run(&unheld_lock(), same_query), Ok(1.0));
+        assert_eq!(quorum.run(&unheld_lock(), succeeding_query), Ok(1.0));
         let under_own_hook = quorum.run(&unheld_lock(), |conn| {
             conn.set_instrumentation(before_each_statement(|_| ()));
             failing_query(conn)
         });
         assert!(under_own_hook.is_err());
-        assert_eq!(quorum.run(&unheld_lock(), same_query), Ok(1.0));
+        assert_eq!(quorum.run(&unheld_lock(), succeeding_query), Ok(1.0));
     });
 }

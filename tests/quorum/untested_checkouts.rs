@@ -6,8 +6,8 @@ use std::time::Duration;
 use diesel::{connection::SimpleConnection, r2d2::Pool};
 use diesel_named_lock::quorum::QuorumError;
 use testkit::{
+    common::{Manager, PATIENCE, id},
     proxy::Proxy,
-    world::{Manager, PATIENCE, id},
 };
 
 use crate::fixture::*;

@@ -13,8 +13,8 @@ use diesel_named_lock::nonblocking::{
     pool::{ConnectionPool, NamedLockPool},
 };
 use testkit::{
+    common::*,
     database::{Database, database},
-    world::*,
 };
 use tokio::{
     task::JoinSet,
@@ -32,8 +32,8 @@ fn encrypted_url(database: &Database) -> String {
 
 /// Returns a pair for each kind of lock. Holding the pair's first lock makes a request for the second one wait.
 fn blockers_and_locks() -> [(NamedLock, NamedLock); 5] {
-    let [one, first, second] = ["one", "a", "b"].map(fresh);
-    let (permits, shared) = (Permits::new(fresh("p"), 1).unwrap(), || SharedLock::new(fresh("s")).unwrap());
+    let [one, first, second] = ["one", "a", "b"].map(unique_name);
+    let (permits, shared) = (Permits::new(unique_name("p"), 1).unwrap(), || SharedLock::new(unique_name("s")).unwrap());
     let (read, written) = (shared(), shared());
     [
         (NamedLock::new(&one).unwrap(), NamedLock::new(&one).unwrap()),
@@ -117,7 +117,7 @@ async fn a_flood_of_cancelled_requests_for_the_same_locks_does_not_fill_the_serv
 
 #[tokio::test]
 async fn the_next_task_inherits_the_wait_of_a_cancelled_one() {
-    let (database, name, mut observer) = (database(), fresh("inherited"), connect());
+    let (database, name, mut observer) = (database(), unique_name("inherited"), connect());
     let (locks, elsewhere) = (NamedLockPool::new(bb8_of(&database.tcp_url(), 2)), hold_elsewhere(&name));
     let request = || {
         let (locks, lock) = (locks.clone(), NamedLock::new(&name).unwrap().timeout(PATIENCE));
@@ -154,10 +154,10 @@ async fn mixed_traffic<P: ConnectionPool<Db>>(
     let start = Instant::now();
     while start.elapsed() < 6 * SECOND {
         ticks.tick().await;
-        let busy = fresh("busy");
+        let busy = unique_name("busy");
         get_lock(&mut observer, &busy, 0);
         cancelled.spawn(request(busy, SECOND * 3 / 10));
-        request(fresh("free"), SOON).await.unwrap().unwrap();
+        request(unique_name("free"), AMPLE_TIME).await.unwrap().unwrap();
         max_in_use = max_in_use.max(in_use(locks.pool()));
         max_waiting = max_waiting.max(sessions(&mut observer, database, WAITING) as u32);
     }
@@ -216,7 +216,7 @@ async fn a_flood_of_cancelled_requests_for_different_locks_does_not_fill_the_ser
 /// Each request is cancelled before the next one starts, so no request can inherit the wait of an earlier one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn consecutive_cancelled_requests_for_one_lock_do_not_exhaust_the_pool() {
-    let (pool, busy) = (bb8_of(server().tcp_url(), POOL_SIZE), fresh("busy"));
+    let (pool, busy) = (bb8_of(server().tcp_url(), POOL_SIZE), unique_name("busy"));
     let (locks, _elsewhere) = (NamedLockPool::new(pool.clone()), hold_elsewhere(&busy));
     for _ in 0..200 {
         timeout(SECOND / 100, locks.with_named_lock(&busy, PATIENCE, async |_| Outcome::Ok(()))).await.unwrap_err();
@@ -229,7 +229,7 @@ async fn consecutive_cancelled_requests_for_one_lock_do_not_exhaust_the_pool() {
 fn cancelled_waiters_leave_the_lock_free_although_their_runtime_is_idle() {
     for (cache, count) in [(CacheSize::Unbounded, 1), (CacheSize::Unbounded, 3), (CacheSize::Disabled, 3)] {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        let (database, name, mut observer) = (database(), fresh("idle"), connect());
+        let (database, name, mut observer) = (database(), unique_name("idle"), connect());
         let mut elsewhere = hold_elsewhere(&name);
         let _locks = runtime.block_on(async {
             let locks = NamedLockPool::new(bb8::Pool::builder().build_unchecked(manager(&database, cache)));

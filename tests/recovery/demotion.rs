@@ -10,11 +10,11 @@ use diesel_named_lock::{
 };
 use test_server::Server;
 use testkit::{
-    clusters::{connect_to, side_by_side, start},
+    clusters::{connect_to, in_parallel, start},
+    common::*,
     ignoring::ignoring_pool,
     logged::logged,
     proxy::Proxy,
-    world::*,
 };
 use tokio::time::timeout;
 
@@ -28,9 +28,9 @@ struct Pair {
 
 impl Pair {
     fn new() -> Self {
-        let servers = side_by_side(|_| start(&[]));
+        let servers = in_parallel(|_| start(&[]));
         for mut conn in servers.iter().map(connect_to) {
-            conn.run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();
+            conn.run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap();
             conn.batch_execute("CREATE DATABASE plain; CREATE USER app@localhost; GRANT SELECT, INSERT, UPDATE ON *.* TO app@localhost").unwrap();
         }
         Self { proxy: Proxy::to(&servers[0]), servers }
@@ -43,7 +43,7 @@ impl Pair {
     }
 
     fn switch_over(&self) {
-        self.proxy.lead_to(&self.servers[1]);
+        self.proxy.redirect_to(&self.servers[1]);
         set_read_only(&self.servers[0], true);
     }
 
@@ -57,7 +57,7 @@ fn set_read_only(server: &Server, is_on: bool) {
 }
 
 fn job() -> SingletonJob {
-    SingletonJob::new(fresh("job")).unwrap().once_for(1)
+    SingletonJob::new(unique_name("job")).unwrap().once_for(1)
 }
 
 fn candidate(name: &str, url: &str) -> LeaderElection<DbConnection> {
@@ -90,10 +90,10 @@ async fn a_pooled_connection_on_which_a_write_is_refused_as_read_only_is_replace
     assert_eq!(run_job(jobs.get().unwrap()).unwrap(), JobOutcome::Ran(()));
 
     for mut conn in [(); 10].map(|()| tokens.get().unwrap()) {
-        let token = conn.with_named_lock("token", SOON, |conn| Outcome::Ok(fence::next_token(conn, "token")));
+        let token = conn.with_named_lock("token", AMPLE_TIME, |conn| Outcome::Ok(fence::next_token(conn, "token")));
         assert!(matches!(token.expect("the lock is kept"), Err(fence::FenceError::NoToken { .. })));
     }
-    tokens.get().unwrap().with_named_lock("token", SOON, |conn| fence::next_token(conn, "token")).unwrap();
+    tokens.get().unwrap().with_named_lock("token", AMPLE_TIME, |conn| fence::next_token(conn, "token")).unwrap();
 
     let job = nonblocking::job::SingletonJob::from(job());
     for is_replaced in [false, true] {
@@ -103,7 +103,7 @@ async fn a_pooled_connection_on_which_a_write_is_refused_as_read_only_is_replace
     }
 
     let election = LeaderElection::new("leader", move || candidates.get()).unwrap().longest_pause(SECOND / 10);
-    let _leader = election.campaign(SOON).unwrap();
+    let _leader = election.campaign(AMPLE_TIME).unwrap();
     assert!(pair.is_held_on_the_new_primary("leader"));
 }
 
@@ -112,12 +112,12 @@ fn a_pool_that_reuses_broken_connections_moves_to_the_new_primary() {
     let pair = Pair::new();
     let [jobs, candidates] = [(); 2].map(|()| ignoring_pool(&pair.url("test")));
     let election = LeaderElection::new("leader", move || candidates.get()).unwrap();
-    election.campaign(SOON).unwrap().resign().unwrap();
+    election.campaign(AMPLE_TIME).unwrap().resign().unwrap();
     pair.switch_over();
     let run_job = || job().run(&mut jobs.get().unwrap(), |_| Ok::<_, JobError>(()));
     assert_read_only(run_job());
     assert_eq!(run_job().unwrap(), JobOutcome::Ran(()));
-    let _leader = election.campaign(SOON).unwrap();
+    let _leader = election.campaign(AMPLE_TIME).unwrap();
     assert!(pair.is_held_on_the_new_primary("leader"));
 }
 
@@ -134,7 +134,7 @@ async fn a_plain_connection_works_again_when_its_server_is_writable_again() {
     [run_job().await, run_job().await].into_iter().flatten().for_each(assert_read_only);
     set_read_only(&pair.servers[0], false);
     assert_eq!(run_job().await.map(Result::unwrap), [JobOutcome::Ran(()), JobOutcome::Ran(())]);
-    conn.with_named_lock_transaction("section", SOON, |_| Outcome::Ok(())).unwrap();
+    conn.with_named_lock_transaction("section", AMPLE_TIME, |_| Outcome::Ok(())).unwrap();
 }
 
 /// `docs/deployments.md` recommends a checkout test that writes, so that a pool drops its connections to the old
@@ -176,10 +176,10 @@ async fn a_pool_whose_checkout_test_writes_moves_its_sections_to_the_new_primary
     drop(locks.pool().get().await.unwrap());
     pair.switch_over();
 
-    let write = |conn: &mut DbConnection| conn.with_named_lock("stock", SOON, |conn| conn.batch_execute(WRITE));
+    let write = |conn: &mut DbConnection| conn.with_named_lock("stock", AMPLE_TIME, |conn| conn.batch_execute(WRITE));
     (0..20).for_each(|_| assert_read_only(write(&mut default.get().unwrap())));
     write(&mut testing.get().unwrap()).unwrap();
-    locks.with_named_lock("stock", SOON, async |conn| conn.batch_execute(WRITE).await).await.unwrap();
+    locks.with_named_lock("stock", AMPLE_TIME, async |conn| conn.batch_execute(WRITE).await).await.unwrap();
 }
 
 /// Simulates an Aurora failover, after which the former writer restarts with `innodb_read_only` on and `read_only` off.
@@ -187,7 +187,7 @@ async fn a_pool_whose_checkout_test_writes_moves_its_sections_to_the_new_primary
 fn a_former_leader_is_not_reelected_after_a_restart_with_innodb_read_only() {
     let mut server = start(&[]);
     let election = candidate("aurora", server.url());
-    let leader = election.campaign(SOON).unwrap();
+    let leader = election.campaign(AMPLE_TIME).unwrap();
     let _ = connect_to(&server).batch_execute("SHUTDOWN");
     assert!(server.ends_within(PATIENCE) && leader.stepped_down(with_margin(5)));
     server.start_again_with(&["--innodb-read-only=ON", "--init-file=/dev/null"]).unwrap();
@@ -197,18 +197,18 @@ fn a_former_leader_is_not_reelected_after_a_restart_with_innodb_read_only() {
     // A candidate that has never seen a writable server may lead on this one. Its pings must not mistake the server for
     // a writable one, or the second campaign would fail.
     let newcomer = candidate("newcomer", server.url());
-    let leader = newcomer.campaign(SOON).unwrap();
+    let leader = newcomer.campaign(AMPLE_TIME).unwrap();
     let elected = std::time::Instant::now();
     wait_until("a ping", || elected.elapsed() > leader.silent_for());
     leader.resign().unwrap();
-    newcomer.campaign(SOON).unwrap().resign().unwrap();
+    newcomer.campaign(AMPLE_TIME).unwrap().resign().unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_was_elected_on_a_replica_steps_down_after_a_promotion_and_a_demotion() {
     let server = start(&["--read-only=ON"]);
-    let blocking = candidate("blocking", server.url()).campaign(SOON).unwrap();
-    let task = async_candidate("async", server.tcp_url()).campaign(SOON).await.unwrap();
+    let blocking = candidate("blocking", server.url()).campaign(AMPLE_TIME).unwrap();
+    let task = async_candidate("async", server.tcp_url()).campaign(AMPLE_TIME).await.unwrap();
     set_read_only(&server, false);
     let promoted = std::time::Instant::now();
     wait_until("a ping of each", || promoted.elapsed() > blocking.silent_for().max(task.silent_for()));
@@ -220,7 +220,7 @@ async fn a_leader_that_was_elected_on_a_replica_steps_down_after_a_promotion_and
 #[test]
 fn a_new_leader_on_a_read_only_server_logs_a_warning() {
     let (server, runtime) = (start(&["--read-only=ON"]), tokio::runtime::Runtime::new().unwrap());
-    let log = logged(|| drop(runtime.block_on(async_candidate("new", server.tcp_url()).campaign(SOON)).unwrap()));
+    let log = logged(|| drop(runtime.block_on(async_candidate("new", server.tcp_url()).campaign(AMPLE_TIME)).unwrap()));
     assert!(log.iter().any(|entry| entry.level == log::Level::Warn && entry.text.contains("read-only")), "{log:?}");
 }
 
@@ -233,7 +233,7 @@ async fn a_new_candidate_that_requires_a_writable_server_leads_only_on_the_new_p
     assert_read_only(blocking.campaign(SECOND));
     assert_read_only(task.campaign(SECOND).await);
     pair.switch_over();
-    let _leaders = (blocking.campaign(SOON).unwrap(), task.campaign(SOON).await.unwrap());
+    let _leaders = (blocking.campaign(AMPLE_TIME).unwrap(), task.campaign(AMPLE_TIME).await.unwrap());
     assert!(pair.is_held_on_the_new_primary("blocking") && pair.is_held_on_the_new_primary("async"));
 }
 
@@ -244,12 +244,12 @@ async fn a_leader_on_a_demoted_primary_steps_down_and_is_elected_on_the_new_one(
     let (pool, url) = (default_r2d2(&pair.url("plain")), pair.url("plain"));
     let blocking = LeaderElection::new("blocking", move || pool.get()).unwrap().longest_pause(SECOND / 10);
     let tasks = nonblocking::leadership::LeaderElection::new("async", move || establish(&url)).unwrap();
-    let leaders = (blocking.campaign(SOON).unwrap(), tasks.campaign(SOON).await.unwrap());
+    let leaders = (blocking.campaign(AMPLE_TIME).unwrap(), tasks.campaign(AMPLE_TIME).await.unwrap());
     pair.switch_over();
     assert!(leaders.0.stepped_down(with_margin(5)));
     timeout(with_margin(5), leaders.1.stepped_down()).await.unwrap();
     drop(leaders);
-    let _leaders = (blocking.campaign(SOON).unwrap(), tasks.campaign(SOON).await.unwrap());
+    let _leaders = (blocking.campaign(AMPLE_TIME).unwrap(), tasks.campaign(AMPLE_TIME).await.unwrap());
     assert!(pair.is_held_on_the_new_primary("blocking") && pair.is_held_on_the_new_primary("async"));
 }
 
@@ -257,7 +257,7 @@ async fn a_leader_on_a_demoted_primary_steps_down_and_is_elected_on_the_new_one(
 fn a_server_that_was_read_only_all_along_keeps_its_leader() {
     let server = start(&["--read-only=ON"]);
     let pool = r2d2_of(server.url(), 1);
-    let leader = LeaderElection::new("replica", move || pool.get()).unwrap().campaign(SOON).unwrap();
+    let leader = LeaderElection::new("replica", move || pool.get()).unwrap().campaign(AMPLE_TIME).unwrap();
     assert!(!leader.stepped_down(SECOND));
     leader.resign().unwrap();
 }
@@ -265,12 +265,12 @@ fn a_server_that_was_read_only_all_along_keeps_its_leader() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wait_for_old_leader_prevents_two_leaders_at_once() {
     let proxy = Proxy::to(server());
-    let (names, pool) = ([fresh("blocking"), fresh("async")], r2d2_of(proxy.url(), 3));
+    let (names, pool) = ([unique_name("blocking"), unique_name("async")], r2d2_of(proxy.url(), 3));
     let candidate = |name: &String| {
         let pool = pool.clone();
         LeaderElection::new(name, move || pool.get()).unwrap()
     };
-    let [old, old_for_async] = names.each_ref().map(|name| candidate(name).campaign(SOON).unwrap());
+    let [old, old_for_async] = names.each_ref().map(|name| candidate(name).campaign(AMPLE_TIME).unwrap());
     // Simulate the worst case: the lock becomes free at once, and the old leaders' pings can't reveal the loss.
     proxy.partition();
     [&old, &old_for_async].iter().for_each(|leader| kill(leader.connection_id().get()));

@@ -15,7 +15,7 @@ use diesel_named_lock::{
     nonblocking::{self, NamedLock, job::SingletonJob, pool::ConnectionPool},
     pool::NamedLockPool,
 };
-use testkit::{proxy::Proxy, world::*};
+use testkit::{common::*, proxy::Proxy};
 use tokio::time::{self, timeout};
 
 use crate::fixture::*;
@@ -39,9 +39,9 @@ async fn assert_broken_within(seconds: u32, call: impl AsyncFn(&mut AsyncDbConne
 
 #[tokio::test]
 async fn an_async_call_without_a_response_returns_broken_within_its_timeout_plus_eleven_seconds() {
-    let lock = NamedLock::new(fresh("unanswered")).unwrap().timeout(2 * SECOND);
-    let permit = nonblocking::permits::Permits::new(fresh("unanswered"), 2).unwrap().permit();
-    let several = NamedLock::all_of([fresh("a"), fresh("b")]).unwrap();
+    let lock = NamedLock::new(unique_name("unanswered")).unwrap().timeout(2 * SECOND);
+    let permit = nonblocking::permits::Permits::new(unique_name("unanswered"), 2).unwrap().permit();
+    let several = NamedLock::all_of([unique_name("a"), unique_name("b")]).unwrap();
     for (lock, wait) in [
         (lock.clone(), 2),
         (lock.clone().timeout(Duration::from_millis(1500)), 2),
@@ -58,7 +58,7 @@ async fn an_async_call_without_a_response_returns_broken_within_its_timeout_plus
 
 #[tokio::test]
 async fn an_async_job_without_a_response_returns_broken_within_eleven_seconds() {
-    let job = SingletonJob::new(fresh("unanswered")).unwrap().at_most_every(SECOND);
+    let job = SingletonJob::new(unique_name("unanswered")).unwrap().at_most_every(SECOND);
     assert_broken_within(11, async |conn| match job.run(conn, async |_| Ok(())).await {
         Err(JobError::Lock(error)) => Err(error),
         _ => Ok(()),
@@ -69,26 +69,26 @@ async fn an_async_job_without_a_response_returns_broken_within_eleven_seconds() 
 /// On a dead connection, `wait_forever` returns `Broken` within 41 seconds. That limit must not end a healthy wait.
 #[tokio::test]
 async fn async_wait_forever_keeps_waiting_beyond_41_seconds_on_a_healthy_connection() {
-    let name = fresh("endless");
+    let name = unique_name("endless");
     let (elsewhere, mut conn) = (hold_elsewhere(&name), establish(server().tcp_url()).await.unwrap());
     let lock = NamedLock::new(&name).unwrap().wait_forever();
     let mut section = std::pin::pin!(lock.run(&mut conn, async |_| Outcome::Ok(())));
     timeout(42 * SECOND, &mut section).await.expect_err("the lock is held elsewhere");
     drop(elsewhere);
-    timeout(SOON, section).await.expect("the lock is free").unwrap();
+    timeout(AMPLE_TIME, section).await.expect("the lock is free").unwrap();
 }
 
 /// Asserts that a second task gets the lock although the first task hangs. The first task hangs in the pool's checkout
 /// test if `hangs_in_checkout` is set, and otherwise in its wait for the lock.
 async fn assert_next_task_is_served<P: ConnectionPool<Db>>(pool_of: impl Fn(&str) -> P, hangs_in_checkout: bool) {
-    let (proxy, name, database) = (Proxy::to(server()), fresh("hung"), testkit::database::database());
+    let (proxy, name, database) = (Proxy::to(server()), unique_name("hung"), testkit::database::database());
     let locks = nonblocking::pool::NamedLockPool::new(pool_of(&url_through(&proxy, &database)));
     let (lock, mut observer) = (NamedLock::new(&name).unwrap(), connect());
     let request = |wait| {
         let (locks, lock) = (locks.clone(), lock.clone().timeout(wait));
         tokio::spawn(async move { locks.run(&lock, async |_| Outcome::Ok(())).await })
     };
-    request(SOON).await.unwrap().unwrap();
+    request(AMPLE_TIME).await.unwrap().unwrap();
     let elsewhere = hold_elsewhere(&name);
     let first = request(if hangs_in_checkout { Duration::ZERO } else { 10 * SECOND });
     if !hangs_in_checkout {
@@ -99,7 +99,7 @@ async fn assert_next_task_is_served<P: ConnectionPool<Db>>(pool_of: impl Fn(&str
     kill(session_id(&mut observer, &database, "TRUE"));
     drop(elsewhere);
     request(with_margin(31)).await.unwrap().unwrap();
-    let _ = timeout(SOON, first).await.expect("the first has ended");
+    let _ = timeout(AMPLE_TIME, first).await.expect("the first has ended");
 }
 
 #[tokio::test]
@@ -143,7 +143,7 @@ async fn a_deadpool_checkout_succeeds_when_connecting_is_slow() {
 
 #[test]
 fn a_thread_whose_checkout_hangs_loses_its_turn_and_never_starts_its_closure() {
-    let (proxy, name) = (Proxy::to(server()), fresh("overdue"));
+    let (proxy, name) = (Proxy::to(server()), unique_name("overdue"));
     let locks = NamedLockPool::new(r2d2_of(proxy.url(), 2));
     drop(locks.pool().get().unwrap());
     proxy.partition();
@@ -156,12 +156,12 @@ fn a_thread_whose_checkout_hangs_loses_its_turn_and_never_starts_its_closure() {
     proxy.resume();
     let first = first.recv_timeout(PATIENCE).unwrap();
     assert!(matches!(first, Err(NamedLockError::NoConnection { .. })), "{first:?}");
-    locks.with_named_lock(&name, SOON, |_| Outcome::Ok(())).unwrap();
+    locks.with_named_lock(&name, AMPLE_TIME, |_| Outcome::Ok(())).unwrap();
 }
 
 #[test]
 fn a_thread_whose_release_hangs_loses_its_turn() {
-    let (proxy, lock) = (Proxy::to(server()), diesel_named_lock::NamedLock::new(fresh("release")).unwrap());
+    let (proxy, lock) = (Proxy::to(server()), diesel_named_lock::NamedLock::new(unique_name("release")).unwrap());
     let locks = NamedLockPool::new(r2d2_of(proxy.url(), 2));
     let guard = locks.acquire(&lock).unwrap();
     proxy.partition();
@@ -175,7 +175,7 @@ fn a_thread_whose_release_hangs_loses_its_turn() {
 
 #[test]
 fn a_thread_whose_release_hangs_after_a_panic_loses_its_turn() {
-    let (proxy, lock) = (Proxy::to(server()), diesel_named_lock::NamedLock::new(fresh("release")).unwrap());
+    let (proxy, lock) = (Proxy::to(server()), diesel_named_lock::NamedLock::new(unique_name("release")).unwrap());
     let locks = NamedLockPool::new(r2d2_of(proxy.url(), 2));
     let guard = locks.acquire(&lock).unwrap();
     proxy.partition();
@@ -197,7 +197,7 @@ fn a_thread_that_uses_wait_forever_is_not_overtaken() {
             .connection_timeout(5 * SECOND)
             .build_unchecked(Manager::new(server().url()));
         let locks = NamedLockPool::builder(pool).max_hand_offs(0).build();
-        let both = diesel_named_lock::NamedLock::all_of([fresh("a"), fresh("b")]).unwrap().wait_forever();
+        let both = diesel_named_lock::NamedLock::all_of([unique_name("a"), unique_name("b")]).unwrap().wait_forever();
         let [a, b] = [0, 1].map(|index| diesel_named_lock::NamedLock::new(&both.names()[index]).unwrap());
         let guard = locks.acquire(&a).unwrap();
         thread::scope(|scope| {
@@ -219,7 +219,7 @@ fn a_thread_that_uses_wait_forever_is_not_overtaken() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn candidates_whose_connections_hang_are_elected_on_new_ones() {
-    let (old, names) = (testkit::clusters::start(&[]), [fresh("blocking"), fresh("async")]);
+    let (old, names) = (testkit::clusters::start(&[]), [unique_name("blocking"), unique_name("async")]);
     let (proxy, mut leader) = (Proxy::to(&old), testkit::clusters::connect_to(&old));
     names.iter().for_each(|name| assert_eq!(get_lock(&mut leader, name, 0), Some(1)));
     let (url, async_url) = (proxy.url().to_owned(), proxy.url().to_owned());
@@ -229,7 +229,7 @@ async fn candidates_whose_connections_hang_are_elected_on_new_ones() {
     let task = tokio::spawn(async move { election.campaign(Duration::MAX).await.map(drop) });
     let waiting = format!("SELECT COUNT(*) AS number FROM {} WHERE STATE = 'User lock'", process_list());
     wait_until("both to wait", || number(&mut leader, &waiting) == Some(2));
-    proxy.lead_to(server());
+    proxy.redirect_to(server());
     proxy.partition();
     timeout(with_margin(15 + 11), task).await.expect("an async leader").unwrap().unwrap();
     blocking.recv_timeout(with_margin(0)).expect("a blocking leader").unwrap();
@@ -241,10 +241,10 @@ fn a_default_r2d2_pool_with_dead_connections_hangs_until_they_are_closed() {
     let locks = NamedLockPool::new(default_r2d2(proxy.url()));
     let call = |wait| {
         let locks = locks.clone();
-        in_background(move || locks.with_named_lock(fresh("dead"), wait, |_| Outcome::Ok(())))
+        in_background(move || locks.with_named_lock(unique_name("dead"), wait, |_| Outcome::Ok(())))
     };
     proxy.partition();
-    let hung = [(); 10].map(|()| call(SOON));
+    let hung = [(); 10].map(|()| call(AMPLE_TIME));
     wait_until("all to be checked out", || locks.pool().state().idle_connections == 0);
     assert!(matches!(call(SECOND).recv_timeout(PATIENCE).unwrap(), Err(NamedLockError::NoConnection { .. })));
     assert!(hung.iter().all(|call| call.try_recv().is_err()));
@@ -254,14 +254,14 @@ fn a_default_r2d2_pool_with_dead_connections_hangs_until_they_are_closed() {
 
 #[tokio::test]
 async fn default_pools_work_at_the_next_checkout_after_their_connections_were_closed() {
-    let (proxy, name) = (Proxy::to(server()), fresh("closed"));
+    let (proxy, name) = (Proxy::to(server()), unique_name("closed"));
     let r2d2 = NamedLockPool::new(default_r2d2(proxy.url()));
     let bb8 = nonblocking::pool::NamedLockPool::new(bb8_of(proxy.url(), 10));
     let deadpool = nonblocking::pool::NamedLockPool::new(deadpool_of(proxy.url(), 10));
     for _ in 0..2 {
-        r2d2.with_named_lock(&name, SOON, |_| Outcome::Ok(())).unwrap();
-        bb8.with_named_lock(&name, SOON, async |_| Outcome::Ok(())).await.unwrap();
-        deadpool.with_named_lock(&name, SOON, async |_| Outcome::Ok(())).await.unwrap();
+        r2d2.with_named_lock(&name, AMPLE_TIME, |_| Outcome::Ok(())).unwrap();
+        bb8.with_named_lock(&name, AMPLE_TIME, async |_| Outcome::Ok(())).await.unwrap();
+        deadpool.with_named_lock(&name, AMPLE_TIME, async |_| Outcome::Ok(())).await.unwrap();
         proxy.close();
     }
 }

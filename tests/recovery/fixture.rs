@@ -8,7 +8,7 @@ use diesel_async::{
 };
 use diesel_named_lock::NamedLockError;
 pub use testkit::backend::*;
-use testkit::{database::Database, proxy::Proxy, world::*};
+use testkit::{common::*, database::Database, proxy::Proxy};
 use tokio::time::{sleep, timeout};
 
 pub type Outcome<T = ()> = Result<T, NamedLockError>;

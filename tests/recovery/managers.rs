@@ -2,7 +2,7 @@
 
 use diesel_async::AsyncConnection;
 use diesel_named_lock::nonblocking;
-use testkit::world::*;
+use testkit::common::*;
 
 use crate::fixture::*;
 
@@ -30,8 +30,9 @@ async fn an_async_pool_that_reuses_broken_connections_works_after_a_panic() {
     let manager = NeverBroken(testkit::nonblocking::Manager::new(server().tcp_url()));
     let pool = bb8::Pool::builder().max_size(1).build_unchecked(manager);
     let locks = nonblocking::pool::NamedLockPool::new(pool.clone());
-    let section =
-        async move { locks.with_named_lock(fresh("panic"), SOON, async |_| -> Outcome { panic_on_purpose() }).await };
+    let section = async move {
+        locks.with_named_lock(unique_name("panic"), AMPLE_TIME, async |_| -> Outcome { panic_on_purpose() }).await
+    };
     tokio::spawn(section).await.unwrap_err();
     pool.get().await.unwrap().transaction(async |_| Outcome::Ok(())).await.unwrap();
 }

@@ -17,7 +17,7 @@ use diesel::connection::SimpleConnection;
 use diesel_async::SimpleAsyncConnection;
 use diesel_named_lock::{NamedLockError, NamedLockExt, nonblocking::pool::NamedLockPool};
 use test_server::with_scheme;
-use testkit::world::*;
+use testkit::common::*;
 
 use crate::fixture::*;
 
@@ -60,7 +60,7 @@ fn client() {
     on_host("link set host up");
     on_host("address add 192.0.2.2/24 dev host");
 
-    let (pool, held) = (default_r2d2(&with_scheme("root@192.0.2.2/test?ssl_mode=disabled")), fresh("held"));
+    let (pool, held) = (default_r2d2(&with_scheme("root@192.0.2.2/test?ssl_mode=disabled")), unique_name("held"));
     let (_elsewhere, [mut waiting, mut idle]) = (hold_elsewhere(&held), [(); 2].map(|()| pool.get().unwrap()));
     let session = id(&mut waiting);
     let waits = in_background(move || waiting.with_named_lock(held, PATIENCE, |_| Outcome::Ok(())));
@@ -73,10 +73,10 @@ fn client() {
     let _entered = runtime.enter();
     let [(locks, name, with_keepalive), (_, _, without)] = ["?tcp_keepalive=5000", ""].map(|options| {
         let locks = NamedLockPool::new(bb8_of(&with_scheme(&format!("root@192.0.2.2/test{options}")), 10));
-        let name = fresh("commit");
+        let name = unique_name("commit");
         let (pool, lock) = (locks.clone(), name.clone());
         let section = runtime.spawn(async move {
-            pool.with_named_lock_transaction(lock, SOON, async |conn| conn.batch_execute("DO 1").await).await
+            pool.with_named_lock_transaction(lock, AMPLE_TIME, async |conn| conn.batch_execute("DO 1").await).await
         });
         wait_for_line("withheld");
         (locks, name, section)
@@ -87,7 +87,7 @@ fn client() {
     });
 
     on_host("address del 192.0.2.2/24 dev host");
-    let sends = in_background(move || idle.with_named_lock(fresh("free"), SECOND, |_| Outcome::Ok(())));
+    let sends = in_background(move || idle.with_named_lock(unique_name("free"), SECOND, |_| Outcome::Ok(())));
     for call in [waits, sends] {
         let outcome = call.recv_timeout(with_margin(15));
         assert!(matches!(outcome, Ok(Err(NamedLockError::Broken { .. }))), "{outcome:?}");
@@ -97,8 +97,8 @@ fn client() {
     on_host("address add 192.0.2.2/24 dev host");
     // Free the lock, because after a real failover the new primary would not have it.
     kill(holder(&name).unwrap());
-    runtime.block_on(locks.with_named_lock(&name, SOON, async |_| Outcome::Ok(()))).unwrap();
-    pool.get().unwrap().with_named_lock(fresh("again"), SOON, |_| Outcome::Ok(())).unwrap();
+    runtime.block_on(locks.with_named_lock(&name, AMPLE_TIME, async |_| Outcome::Ok(()))).unwrap();
+    pool.get().unwrap().with_named_lock(unique_name("again"), AMPLE_TIME, |_| Outcome::Ok(())).unwrap();
     host.wait().unwrap();
 }
 

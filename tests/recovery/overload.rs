@@ -10,7 +10,7 @@ use diesel_named_lock::{
     permits::{Permits, SharedLock},
 };
 use rustix::time::{ClockId, clock_gettime};
-use testkit::{proxy::Proxy, world::*};
+use testkit::{common::*, proxy::Proxy};
 use tokio::task::JoinSet;
 
 use crate::fixture::*;
@@ -18,7 +18,7 @@ use crate::fixture::*;
 #[tokio::test]
 async fn cpu_time_per_task_stays_bounded_when_many_tasks_time_out_together() {
     let locks = nonblocking::pool::NamedLockPool::new(bb8_of(server().tcp_url(), 1));
-    let lock = nonblocking::NamedLock::new(fresh("crowd")).unwrap();
+    let lock = nonblocking::NamedLock::new(unique_name("crowd")).unwrap();
     let _held = locks.acquire(&lock).await.unwrap();
     let cpu_time = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap();
     tokio::time::pause();
@@ -39,14 +39,14 @@ async fn cpu_time_per_task_stays_bounded_when_many_tasks_time_out_together() {
 
 #[test]
 fn readers_that_do_not_wait_are_not_refused_without_a_writer() {
-    let lock = SharedLock::new(fresh("readers")).unwrap().shared().no_wait();
+    let lock = SharedLock::new(unique_name("readers")).unwrap().shared().no_wait();
     let read = |mut conn| (0..25).for_each(|_| lock.run(&mut conn, |_| Outcome::Ok(())).unwrap());
     thread::scope(|scope| drop([(); 32].map(|()| connect()).map(|conn| scope.spawn(|| read(conn)))));
 }
 
 #[test]
 fn a_reader_that_does_not_wait_is_refused_without_a_retry_while_a_writer_waits() {
-    let (name, mut conn) = (fresh("writer"), connect());
+    let (name, mut conn) = (unique_name("writer"), connect());
     let (lock, writing) = (SharedLock::new(&name).unwrap(), id(&mut conn));
     let (reading, exclusive) = (lock.shared().acquire(connect()).unwrap(), lock.exclusive().timeout(PATIENCE));
     let writer = in_background(move || exclusive.acquire(conn).is_ok());
@@ -63,7 +63,7 @@ fn a_reader_that_does_not_wait_is_refused_without_a_retry_while_a_writer_waits()
 
 #[test]
 fn a_section_with_very_many_names_times_out_and_leaves_no_lock_held() {
-    let (prefix, mut conn) = (fresh("many"), connect());
+    let (prefix, mut conn) = (unique_name("many"), connect());
     let lock = NamedLock::all_of((0..20_000).map(|number| format!("{prefix}:{number}"))).unwrap();
     let error = lock.timeout(SECOND / 100).run(&mut conn, |_| Outcome::Ok(())).unwrap_err();
     assert!(error.is_timeout(), "{error}");
@@ -88,7 +88,7 @@ fn errors_quote_only_the_start_of_a_long_input() {
 /// `docs/permits.md` recommends switching to a new name when a rolling deployment changes the number of permits.
 #[test]
 fn more_permits_under_a_new_name_are_not_blocked_by_an_old_waiter() {
-    let name = fresh("rollout");
+    let name = unique_name("rollout");
     let old = Permits::new(&name, 2).unwrap().permit().timeout(PATIENCE);
     let holders = [(); 2].map(|()| old.acquire(connect()).unwrap());
     let waiter = in_background(move || old.acquire(connect()).is_ok());
@@ -101,7 +101,7 @@ fn more_permits_under_a_new_name_are_not_blocked_by_an_old_waiter() {
 
 #[test]
 fn a_waiter_for_a_permit_whose_host_vanishes_blocks_the_others_for_its_idle_limit() {
-    let (name, proxy) = (fresh("vanished"), Proxy::to(server()));
+    let (name, proxy) = (unique_name("vanished"), Proxy::to(server()));
     let permit = Permits::new(&name, 1).unwrap().permit();
     let (held, conn) = (permit.acquire(connect()).unwrap(), DbConnection::establish(proxy.url()).unwrap());
     let limited = permit.clone().wait_forever().idle_limit(5 * SECOND);

@@ -15,9 +15,9 @@ use diesel_named_lock::{
 use r2d2::{ManageConnection, Pool};
 use test_server::Server;
 use testkit::{
-    clusters::{resume, side_by_side, start, stop},
+    clusters::{in_parallel, resume, start, stop},
+    common::*,
     ignoring::{assert_usable, ignoring_pool},
-    world::*,
 };
 
 use crate::fixture::*;
@@ -52,10 +52,10 @@ fn a_lock_is_free_in_time_if_later_callers_fill_the_pool_of_its_frozen_home() {
 /// Then starts `LATER` more callers. Asserts that another client gets the running sections' locks in time, and that
 /// those sections return `Lost`.
 fn freeze_home<const RUNNING: usize, const LATER: usize>() {
-    let (servers, names) = (side_by_side(|_| start(&[])), [(); RUNNING].map(|()| fresh("frozen")));
+    let (servers, names) = (in_parallel(|_| start(&[])), [(); RUNNING].map(|()| unique_name("frozen")));
     let (quorum, elsewhere) = (quorum_of(&pools(&servers)), quorum_of(&pools(&servers)));
     // Make the pools open all of their connections, as they would after a burst of load.
-    drop([(); 10].map(|()| quorum.acquire(&lock(&fresh("busy"), Duration::ZERO)).unwrap()));
+    drop([(); 10].map(|()| quorum.acquire(&lock(&unique_name("busy"), Duration::ZERO)).unwrap()));
     let ((begun, has_begun), frozen) = (mpsc::channel(), RwLock::new(()));
     let hang = |name| {
         quorum.run(&lock(name, PATIENCE), |conn| {
@@ -73,7 +73,7 @@ fn freeze_home<const RUNNING: usize, const LATER: usize>() {
         stop(&servers[0]);
         drop(freezing);
         for _ in 0..LATER {
-            scope.spawn(|| drop(quorum.acquire(&lock(&fresh("later"), Duration::ZERO))));
+            scope.spawn(|| drop(quorum.acquire(&lock(&unique_name("later"), Duration::ZERO))));
         }
         let deadline = Instant::now() + with_margin(2 * IDLE_LIMIT + 4 * ANSWER_WITHIN);
         let next =
@@ -88,18 +88,20 @@ fn freeze_home<const RUNNING: usize, const LATER: usize>() {
 
 #[test]
 fn the_lock_is_not_lost_when_the_pool_of_a_healthy_home_is_full() {
-    let servers = side_by_side(|_| start(&[]));
+    let servers = in_parallel(|_| start(&[]));
     let pools = pools(&servers);
     let (quorum, _others) = (quorum_of(&pools), [(); 9].map(|()| pools[0].get().unwrap()));
     let long = format!("DO SLEEP({})", 2 * IDLE_LIMIT);
-    quorum.run(&lock(&fresh("full"), SOON), |conn| Ok::<_, QuorumError>(conn.batch_execute(&long)?)).unwrap();
+    quorum
+        .run(&lock(&unique_name("full"), AMPLE_TIME), |conn| Ok::<_, QuorumError>(conn.batch_execute(&long)?))
+        .unwrap();
 }
 
 #[test]
 fn pools_that_reuse_broken_connections_work_after_a_panic_and_after_a_lost_node() {
-    let (servers, name) = (side_by_side(|_| start(&[])), fresh("ignored"));
+    let (servers, name) = (in_parallel(|_| start(&[])), unique_name("ignored"));
     let pools = servers.each_ref().map(|server| ignoring_pool(server.url()));
-    let (quorum, lock) = (quorum_of(&pools), lock(&name, SOON));
+    let (quorum, lock) = (quorum_of(&pools), lock(&name, AMPLE_TIME));
     catch_unwind(AssertUnwindSafe(|| quorum.run(&lock, |_| -> Result<(), QuorumError> { panic_on_purpose() })))
         .unwrap_err();
     pools.iter().for_each(assert_usable);

@@ -8,7 +8,7 @@ use diesel_named_lock::{
     migration::{MIGRATIONS, MigrationExt},
     nonblocking::{NamedLock, NamedLockExt, job::SingletonJob, leadership::LeaderElection, pool::NamedLockPool},
 };
-use testkit::{database::database, proxy::Proxy, world::*};
+use testkit::{common::*, database::database, proxy::Proxy};
 use tokio::{
     task::JoinHandle,
     time::{self, Instant, sleep},
@@ -36,18 +36,18 @@ async fn connection() -> (Arc<Proxy>, AsyncDbConnection) {
 }
 
 fn lock() -> NamedLock {
-    NamedLock::new(fresh("stalled")).unwrap().idle_limit(IDLE_LIMIT)
+    NamedLock::new(unique_name("stalled")).unwrap().idle_limit(IDLE_LIMIT)
 }
 
 #[tokio::test]
 async fn a_job_runs_once_despite_stalls_during_and_after_its_closure() {
     let (proxy, database) = (Arc::new(Proxy::to(server())), database());
-    database.connect().run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();
+    database.connect().run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap();
     let mut conn = establish(&url_through(&proxy, &database)).await.unwrap();
-    let job = SingletonJob::new(fresh("stalled")).unwrap().once_for(1).idle_limit(IDLE_LIMIT);
+    let job = SingletonJob::new(unique_name("stalled")).unwrap().once_for(1).idle_limit(IDLE_LIMIT);
     let outcome = job.run_kept_alive(&mut conn, async |watch, _| {
         stall(&proxy).await.unwrap();
-        until(SOON, "a ping", || watch.is_lost() || watch.silent_for() < 5 * SECOND).await;
+        until(AMPLE_TIME, "a ping", || watch.is_lost() || watch.silent_for() < 5 * SECOND).await;
         stall(&proxy);
         Ok::<_, JobError>(watch.is_lost())
     });
@@ -70,8 +70,8 @@ async fn a_guard_survives_stalls_during_keep_alive_and_release() {
 async fn a_leader_survives_a_stall() {
     let proxy = Arc::new(Proxy::to(server()));
     let url = proxy.url().to_owned();
-    let election = LeaderElection::new(fresh("stalled"), move || establish(&url)).unwrap().idle_limit(IDLE_LIMIT);
-    let leader = election.campaign(SOON).await.unwrap();
+    let election = LeaderElection::new(unique_name("stalled"), move || establish(&url)).unwrap().idle_limit(IDLE_LIMIT);
+    let leader = election.campaign(AMPLE_TIME).await.unwrap();
     stall(&proxy).await.unwrap();
     assert!(leader.is_leader());
     leader.resign().await.unwrap();
@@ -79,10 +79,10 @@ async fn a_leader_survives_a_stall() {
 
 #[tokio::test]
 async fn still_holds_in_a_nested_section_of_a_pool_survives_a_stall() {
-    let (proxy, inner) = (Arc::new(Proxy::to(server())), fresh("inner"));
+    let (proxy, inner) = (Arc::new(Proxy::to(server())), unique_name("inner"));
     let (locks, lock) = (NamedLockPool::new(bb8_of(proxy.url(), 10)), lock());
     let holds = locks.run(&lock, async |conn| {
-        conn.with_named_lock(inner.clone(), SOON, async |conn| {
+        conn.with_named_lock(inner.clone(), AMPLE_TIME, async |conn| {
             stall(&proxy);
             conn.still_holds(inner).await
         })

@@ -7,8 +7,8 @@ use std::sync::{
 
 use diesel_async::SimpleAsyncConnection;
 use testkit::{
+    common::unique_name,
     nonblocking::{connect, table},
-    world::fresh,
 };
 
 pub struct Lock {
@@ -25,7 +25,7 @@ impl Lock {
         let mut conn = connect().await;
         let table = table(&mut conn).await;
         conn.batch_execute(&format!("INSERT INTO {table} VALUES (0)")).await.unwrap();
-        Self { name: fresh("storm"), inner: fresh("inner"), table, has_holder: AtomicBool::new(false) }
+        Self { name: unique_name("storm"), inner: unique_name("inner"), table, has_holder: AtomicBool::new(false) }
     }
 }
 

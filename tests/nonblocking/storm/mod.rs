@@ -19,8 +19,8 @@ use std::{
 };
 
 use testkit::{
+    common::{AMPLE_TIME, PATIENCE, assert_free_soon},
     nonblocking::{bb8_of, deadpool_of, id},
-    world::{PATIENCE, SOON, assert_free_soon},
 };
 use tokio::{
     runtime::Builder,
@@ -182,7 +182,7 @@ async fn drop_at_every_await<S: Source>(is_owned: bool, source: S) {
     let lock = Arc::new(Lock::new().await);
     let mut counts = [0; 3];
     for work in Work::ALL {
-        let section = Section { lock: &lock, timeout: SOON, work, is_owned };
+        let section = Section { lock: &lock, timeout: AMPLE_TIME, work, is_owned };
         for drop_point in [DropPoint::Polls, DropPoint::Unread] {
             for polls in 1.. {
                 let mut conn = timeout(PATIENCE, source.get()).await.expect("a connection: a slot of the pool is lost");

@@ -16,7 +16,7 @@ use diesel::{
     sql_query,
     sql_types::{BigInt, Nullable},
 };
-use testkit::world::{connect, number, process_list, wait_until};
+use testkit::common::{connect, number, process_list, wait_until};
 
 /// How long a session may hold a lock after its section was dropped. The server checks only once a second whether a
 /// waiting session's connection is closed, and ending the session takes a little longer.

@@ -6,7 +6,7 @@ use diesel_named_lock::{
     GuardError, NamedLockError,
     nonblocking::{NamedLock, NamedLockConnection, OwnedConnection},
 };
-use testkit::{backend::Db, world::SOON};
+use testkit::{backend::Db, common::AMPLE_TIME};
 
 use super::{
     drop_point::DropPoint,
@@ -75,5 +75,5 @@ pub fn assert_ok_or_timeout(outcome: &Result<(), NamedLockError>) {
 }
 
 pub fn random_timeout() -> Duration {
-    [Duration::ZERO, Duration::from_millis(3), Duration::from_secs(1), SOON][fastrand::usize(..4)]
+    [Duration::ZERO, Duration::from_millis(3), Duration::from_secs(1), AMPLE_TIME][fastrand::usize(..4)]
 }

@@ -11,8 +11,8 @@ use diesel_named_lock::{
 use futures_core::Stream;
 use testkit::{
     backend::Db,
+    common::AMPLE_TIME,
     nonblocking::{Number, number},
-    world::SOON,
 };
 
 use super::lock::Lock;
@@ -58,7 +58,7 @@ impl Work {
                 }
             }
             Self::Nested => {
-                let nested = NamedLock::new(&*lock.inner)?.timeout(SOON);
+                let nested = NamedLock::new(&*lock.inner)?.timeout(AMPLE_TIME);
                 nested.run(conn, async |conn| check_response(conn).await).await?;
             }
             Self::Reentrant => {

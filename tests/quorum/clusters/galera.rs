@@ -11,7 +11,7 @@ use diesel_named_lock::{
 };
 use testkit::{
     clusters::{galera::Cluster, kill_9, resume, stop},
-    world::{fresh, get_lock, skip},
+    common::{get_lock, skip, unique_name},
 };
 
 use super::*;
@@ -49,11 +49,11 @@ fn sections_with_different_homes_see_earlier_writes_with_wsrep_sync_wait() {
 fn a_lock_survives_the_crash_of_a_node_and_only_the_statements_on_that_node_fail() {
     on_galera(|cluster| {
         let (quorum, on_third, name) =
-            (quorum_of(&cluster.nodes), quorum_with_home(&cluster.nodes, "c"), fresh("killed"));
+            (quorum_of(&cluster.nodes), quorum_with_home(&cluster.nodes, "c"), unique_name("killed"));
         let table = create_replicated_table(&cluster.nodes, &cluster.nodes[0]);
         // A long idle limit makes periodic checks rare, so the guard won't notice the crash of its home before the test
         // uses that connection.
-        let rarely_checked = lock(&fresh("home_killed")).idle_limit(Duration::from_secs(600));
+        let rarely_checked = lock(&unique_name("home_killed")).idle_limit(Duration::from_secs(600));
         let mut guard = on_third.acquire(&rarely_checked).unwrap();
         let section = quorum.run(&lock(&name), |conn| {
             kill_9(&cluster.nodes[2]);
@@ -86,7 +86,7 @@ fn with_wsrep_sync_wait_and_the_guides_limits_a_section_survives_the_crash_of_an
         };
         set_sync_wait(&cluster.nodes, 1);
         let quorum = builder_for_urls(urls(&cluster.nodes)).answer_within(Duration::from_secs(10)).build().unwrap();
-        let section = quorum.run(&lock(&fresh("sync_wait")), |_| {
+        let section = quorum.run(&lock(&unique_name("sync_wait")), |_| {
             kill_9(&cluster.nodes[2]);
             // This sleep does not wait for an event. It sets how long after the crash the release starts.
             thread::sleep(Duration::from_secs(2));
@@ -105,7 +105,7 @@ fn with_wsrep_sync_wait_and_the_guides_limits_a_section_survives_the_crash_of_an
 fn a_partitioned_node_is_still_a_member_but_writes_fail_if_it_is_the_home() {
     on_galera(|cluster| {
         let (quorum, elsewhere, name) =
-            (quorum_of(&cluster.nodes), quorum_with_home(&cluster.nodes, "b"), fresh("partitioned"));
+            (quorum_of(&cluster.nodes), quorum_with_home(&cluster.nodes, "b"), unique_name("partitioned"));
         let table = create_replicated_table(&cluster.nodes, &cluster.nodes[0]);
         let section = quorum.run(&unheld_lock(), |conn| {
             write(conn, &table, 1)?;
@@ -135,7 +135,7 @@ fn two_suspended_nodes_cause_lost_and_no_majority_errors_in_time_and_are_used_ag
     const MARGIN: Duration = Duration::from_secs(2);
 
     on_galera(|cluster| {
-        let (quorum, name) = (quorum_of(&cluster.nodes), fresh("stopped"));
+        let (quorum, name) = (quorum_of(&cluster.nodes), unique_name("stopped"));
         let guard = quorum.acquire(&lock(&name)).unwrap();
         cluster.nodes[1..].iter().for_each(stop);
         let start = Instant::now();
@@ -168,7 +168,7 @@ fn a_fenced_write_either_fails_or_commits_before_another_node_issues_the_next_to
     const NEWEST: &str = "SELECT CAST(MAX(token) AS SIGNED) AS number FROM named_lock_fences";
 
     on_galera(|cluster| {
-        let (name, table) = (fresh("fenced"), create_replicated_table(&cluster.nodes, &cluster.nodes[0]));
+        let (name, table) = (unique_name("fenced"), create_replicated_table(&cluster.nodes, &cluster.nodes[0]));
         let (mut holder, mut writer) = (connect_to(&cluster.nodes[0]), connect_to(&cluster.nodes[2]));
         holder.batch_execute(FENCES).unwrap();
         wait_for_table(&cluster.nodes, "named_lock_fences");

@@ -7,7 +7,7 @@ use testkit::{
         group::{Mode, start_group, switch_over_to},
         kill_9,
     },
-    world::{LONG_PATIENCE, fresh, skip, wait_at_most},
+    common::{LONG_PATIENCE, skip, unique_name, wait_at_most},
 };
 
 use super::*;
@@ -46,7 +46,8 @@ fn a_section_survives_the_crash_of_one_group_member_but_not_of_two() {
         return skip("MySQL");
     }
     let members = start_group(Mode::MultiPrimary);
-    let (quorum, name, table) = (quorum_of(&members), fresh("killed"), create_replicated_table(&members, &members[0]));
+    let (quorum, name, table) =
+        (quorum_of(&members), unique_name("killed"), create_replicated_table(&members, &members[0]));
     let one = quorum.run(&lock(&name), |conn| {
         kill_9(&members[2]);
         Outcome::Ok(write(conn, &table, 1)?)
@@ -82,7 +83,7 @@ fn the_home_follows_the_primary_after_a_switchover_and_after_a_failover() {
         return skip("MySQL");
     }
     let members = single_primary();
-    let (one, other, name) = (quorum_of(&members), quorum_of(&members), fresh("primary"));
+    let (one, other, name) = (quorum_of(&members), quorum_of(&members), unique_name("primary"));
     let table = create_replicated_table(&members, &members[1]);
     assert_home(&one, &members[1], &table, 1);
 
@@ -97,7 +98,7 @@ fn the_home_follows_the_primary_after_a_switchover_and_after_a_failover() {
     assert_home(&one, &members[2], &table, 2);
     assert_home(&other, &members[2], &table, 3);
 
-    let name = fresh("failover");
+    let name = unique_name("failover");
     let section = one.run(&lock(&name), |conn| {
         kill_9(&members[2]);
         assert_eq!(other.try_run(&lock(&name), |_| Outcome::Ok(())).unwrap(), None);

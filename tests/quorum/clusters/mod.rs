@@ -17,7 +17,7 @@ use diesel_named_lock::quorum::QuorumError;
 use test_server::{Product, Server};
 use testkit::{
     clusters::assert_both_grant,
-    world::{Manager, fresh, number, wait_until},
+    common::{Manager, number, unique_name, wait_until},
 };
 
 use crate::fixture::*;
@@ -52,7 +52,7 @@ fn quorum_with_home(servers: &[Server; 3], node: &str) -> TestQuorum {
 
 /// Creates a table on `writable`, waits until all servers have the table, and returns its name.
 fn create_replicated_table(servers: &[Server; 3], writable: &Server) -> String {
-    let table = fresh("written");
+    let table = unique_name("written");
     connect_to(writable).batch_execute(&format!("CREATE TABLE test.{table} (n INT PRIMARY KEY)")).unwrap();
     wait_for_table(servers, &table);
     table
@@ -81,7 +81,7 @@ fn wait_for_rows(server: &Server, table: &str, rows: i64) {
 #[track_caller]
 fn assert_only_quorum_lock_is_exclusive(servers: &[Server; 3]) {
     assert_both_grant(&mut connect_to(&servers[0]), &mut connect_to(&servers[1]));
-    let (one, other, name) = (quorum_with_home(servers, "a"), quorum_with_home(servers, "b"), fresh("excluded"));
+    let (one, other, name) = (quorum_with_home(servers, "a"), quorum_with_home(servers, "b"), unique_name("excluded"));
     let section = one.run(&lock(&name), |_| other.try_run(&lock(&name), |_| Outcome::Ok(())));
     assert_eq!(section.unwrap(), None);
     assert_free(servers, &name);
@@ -95,7 +95,8 @@ fn assert_never_overlap(servers: &[Server; 3], homes: [&str; 3], setup_sql: &str
     const THREADS: u32 = 2;
     const ROUNDS: u32 = 5;
 
-    let (name, table, inside) = (fresh("contended"), create_replicated_table(servers, &servers[0]), AtomicU32::new(0));
+    let (name, table, inside) =
+        (unique_name("contended"), create_replicated_table(servers, &servers[0]), AtomicU32::new(0));
     connect_to(&servers[0]).batch_execute(&format!("INSERT INTO test.{table} VALUES (0)")).unwrap();
     let add_one = |conn: &mut Conn| {
         assert_eq!(inside.fetch_add(1, Ordering::SeqCst), 0, "two at once");

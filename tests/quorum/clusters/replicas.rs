@@ -7,7 +7,7 @@ use testkit::{
         kill_9,
         replicas::{primary_and_replicas, promote},
     },
-    world::{SOON, fresh, get_lock},
+    common::{AMPLE_TIME, get_lock, unique_name},
 };
 
 use super::*;
@@ -53,11 +53,12 @@ impl Replicated {
 fn a_section_stays_exclusive_during_a_promotion_and_the_next_one_runs_on_the_promoted_server() {
     let replicated = Replicated::start();
     let Replicated { servers, table, .. } = &replicated;
-    let (one, other, name, plain) = (replicated.quorum(), replicated.quorum(), fresh("promotion"), fresh("plain"));
+    let (one, other, name, plain) =
+        (replicated.quorum(), replicated.quorum(), unique_name("promotion"), unique_name("plain"));
     let section = one.run(&lock(&name), |conn| {
         write(conn, table, 1)?;
         servers.iter().for_each(|server| wait_for_rows(server, table, 1));
-        let outcome = connect_to(&servers[PRIMARY]).with_named_lock(&plain, SOON, |_| {
+        let outcome = connect_to(&servers[PRIMARY]).with_named_lock(&plain, AMPLE_TIME, |_| {
             connect_to(&servers[PRIMARY]).batch_execute("SET GLOBAL read_only = ON").unwrap();
             promote(&servers[PROMOTED]);
             assert_eq!(get_lock(&mut connect_to(&servers[PROMOTED]), &plain, 0), Some(1));
@@ -79,9 +80,10 @@ fn a_section_stays_exclusive_during_a_promotion_and_the_next_one_runs_on_the_pro
 fn a_section_stays_exclusive_when_the_primary_is_killed() {
     let replicated = Replicated::start();
     let Replicated { servers, table, .. } = &replicated;
-    let (one, other, name, plain) = (replicated.quorum(), replicated.quorum(), fresh("killed"), fresh("plain"));
+    let (one, other, name, plain) =
+        (replicated.quorum(), replicated.quorum(), unique_name("killed"), unique_name("plain"));
     let section = one.run(&lock(&name), |conn| {
-        let outcome = connect_to(&servers[PRIMARY]).with_named_lock(&plain, SOON, |_| {
+        let outcome = connect_to(&servers[PRIMARY]).with_named_lock(&plain, AMPLE_TIME, |_| {
             kill_9(&servers[PRIMARY]);
             promote(&servers[PROMOTED]);
             assert_eq!(get_lock(&mut connect_to(&servers[PROMOTED]), &plain, 0), Some(1));

@@ -15,7 +15,7 @@ use diesel_named_lock::{
 };
 use testkit::{
     backend::DbConnection,
-    world::{Manager, begin},
+    common::{Manager, begin},
 };
 
 use super::history::{Event, Log, Nanos, Outcome, SectionId, Thread, now};

@@ -23,7 +23,7 @@ use std::{
 
 use diesel_named_lock::quorum::QuorumError;
 use test_server::Server;
-use testkit::world::{PATIENCE, SOON, fresh, wait_until};
+use testkit::common::{AMPLE_TIME, PATIENCE, unique_name, wait_until};
 
 use self::{
     checker::{Bounds, Violation, check},
@@ -80,7 +80,7 @@ fn storm(ok: usize) -> Report {
     let temp_history = TempHistory::new();
     let config = Config {
         urls: urls(&servers).map(str::to_owned),
-        name: fresh("storm"),
+        name: unique_name("storm"),
         history: temp_history.path(),
         answer_within: STORM_ANSWER_WITHIN,
         idle_limit: IDLE_LIMIT,
@@ -131,10 +131,10 @@ fn storm(ok: usize) -> Report {
 /// also verifies that the checker would report the overlap if both sections had returned `Ok`.
 #[test]
 fn a_section_that_loses_its_majority_overlaps_the_next_holder_and_returns_lost() {
-    let (name, temp_history) = (fresh("at_the_grant"), TempHistory::new());
+    let (name, temp_history) = (unique_name("at_the_grant"), TempHistory::new());
     let log = Log::open(&temp_history.path()).unwrap();
     let [first, second] = [1, 2].map(|process| SectionId { of: Thread { process, thread: 0 }, number: 1 });
-    let requested = |id| log.write(&Event::Requested { id, at: now(), timeout: SOON.as_nanos() as u64 });
+    let requested = |id| log.write(&Event::Requested { id, at: now(), timeout: AMPLE_TIME.as_nanos() as u64 });
     let began = |id| log.write(&Event::Began { id, at: now() });
     let ended =
         |id, closure_end, outcome| log.write(&Event::Ended { id, at: now(), closure_end: Some(closure_end), outcome });
@@ -164,7 +164,7 @@ fn a_section_that_loses_its_majority_overlaps_the_next_holder_and_returns_lost()
 
     let mut progress = Progress::of(&temp_history.path());
     progress.poll();
-    let bounds = Bounds { acquire: SOON, release: SOON };
+    let bounds = Bounds { acquire: AMPLE_TIME, release: AMPLE_TIME };
     let verdict = check(&progress.events, bounds);
     assert_eq!((verdict.violations, verdict.overlaps_if_lost_counts), (vec![], 1));
     let with_outcome_ok = |event: &Event| match *event {

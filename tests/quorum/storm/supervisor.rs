@@ -15,7 +15,7 @@ use std::{
 use rustix::process::{Pid, Signal, kill_process};
 use testkit::{
     child::{self, Child},
-    world::{PATIENCE, wait_until},
+    common::{PATIENCE, wait_until},
 };
 
 use super::{
@@ -174,7 +174,7 @@ fn all_sections_of_a_single_contender_return_ok_without_faults() {
     let temp_history = TempHistory::new();
     let config = Config {
         urls: urls(servers()).map(str::to_owned),
-        name: testkit::world::fresh("contender"),
+        name: testkit::common::unique_name("contender"),
         history: temp_history.path(),
         answer_within: PATIENCE,
         idle_limit: PATIENCE,

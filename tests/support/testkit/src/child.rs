@@ -38,9 +38,9 @@ impl Child {
         Self { process, input, output }
     }
 
-    /// Waits for the next message that the child sends with [`say`]. Panics if the child ends first.
+    /// Waits for the next message that the child sends with [`send_to_parent`]. Panics if the child ends first.
     #[track_caller]
-    pub fn hear(&mut self) -> String {
+    pub fn receive(&mut self) -> String {
         let mut line = String::new();
         loop {
             line.clear();
@@ -51,8 +51,8 @@ impl Child {
         }
     }
 
-    /// Lets the child return from its call of [`go`].
-    pub fn go(&mut self) {
+    /// Lets the child return from its call of [`wait_for_parent`].
+    pub fn proceed(&mut self) {
         self.input.write_all(b"go\n").expect("its input");
     }
 
@@ -87,13 +87,13 @@ pub fn arguments() -> Option<Vec<String>> {
     Some(arguments.split(SEPARATOR).map(str::to_owned).collect())
 }
 
-/// Sends a message from the child to its parent, which reads it with [`Child::hear`].
-pub fn say(what: impl std::fmt::Display) {
+/// Sends a message from the child to its parent, which reads it with [`Child::receive`].
+pub fn send_to_parent(what: impl std::fmt::Display) {
     println!("{MESSAGE_PREFIX}{what}");
     std::io::stdout().flush().expect("its output");
 }
 
-/// Blocks the child until its parent calls [`Child::go`].
-pub fn go() {
+/// Blocks the child until its parent calls [`Child::proceed`].
+pub fn wait_for_parent() {
     std::io::stdin().read_line(&mut String::new()).expect("its input");
 }

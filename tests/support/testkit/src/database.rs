@@ -9,7 +9,7 @@ use url::Url;
 
 use crate::{
     backend::DbConnection,
-    world::{self, Manager, fresh, number, server},
+    common::{self, Manager, number, server, unique_name},
 };
 
 /// A database on the shared server. Dropping this value drops the database.
@@ -20,11 +20,11 @@ pub struct Database {
 
 /// Creates an empty database with a unique name.
 pub fn database() -> Database {
-    database_named(fresh("own"))
+    database_named(unique_name("own"))
 }
 
 pub fn database_named(name: String) -> Database {
-    world::connect().batch_execute(&format!("CREATE DATABASE {name}")).expect("CREATE DATABASE");
+    common::connect().batch_execute(&format!("CREATE DATABASE {name}")).expect("CREATE DATABASE");
     let mut url = Url::parse(server().url()).expect("the server's URL");
     url.set_path(&name);
     Database { name, url: url.into() }
@@ -32,7 +32,7 @@ pub fn database_named(name: String) -> Database {
 
 impl Drop for Database {
     fn drop(&mut self) {
-        let _ = world::connect().batch_execute(&format!("DROP DATABASE {}", self.name));
+        let _ = common::connect().batch_execute(&format!("DROP DATABASE {}", self.name));
     }
 }
 
@@ -49,7 +49,7 @@ impl Database {
 
     /// Connects as a new account that has only these grants, such as `SELECT ON goods`.
     pub fn connect_with_grants(&self, grants: &[&str]) -> DbConnection {
-        let (account, mut root) = (fresh("user"), self.connect());
+        let (account, mut root) = (unique_name("user"), self.connect());
         for host in ["localhost", "%"] {
             root.batch_execute(&format!("CREATE USER {account}@'{host}'")).expect("CREATE USER");
             for grant in grants {
@@ -71,6 +71,6 @@ impl Database {
              WHERE TABLE_SCHEMA = '{}' AND TABLE_NAME = '{table}'",
             self.name
         );
-        number(&mut world::connect(), &query) == Some(1)
+        number(&mut common::connect(), &query) == Some(1)
     }
 }

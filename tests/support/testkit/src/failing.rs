@@ -11,7 +11,7 @@ use diesel::{connection::LoadConnection, define_sql_function, prelude::*, sql_ty
 
 use crate::{
     backend::Db,
-    world::{PATIENCE, server},
+    common::{PATIENCE, server},
 };
 
 define_sql_function! { fn exp(x: Double) -> Double; }
@@ -23,7 +23,7 @@ pub fn failing_query(conn: &mut impl LoadConnection<Backend = Db>) -> QueryResul
 }
 
 /// Executes the same prepared statement as [`failing_query`], but with a value that doesn't overflow. Returns 1.
-pub fn same_query(conn: &mut impl LoadConnection<Backend = Db>) -> QueryResult<f64> {
+pub fn succeeding_query(conn: &mut impl LoadConnection<Backend = Db>) -> QueryResult<f64> {
     diesel::select(exp(0.0)).get_result(conn)
 }
 

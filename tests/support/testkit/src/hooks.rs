@@ -10,7 +10,7 @@ use std::{
 
 use diesel::connection::{Connection, Instrumentation, InstrumentationEvent};
 
-use crate::world::{SOON, skip};
+use crate::common::{AMPLE_TIME, skip};
 
 /// Records whether a stress test has interrupted any statement. The crate retries most statements that `KILL QUERY`
 /// interrupts, so the test can't tell that from its results.
@@ -37,9 +37,10 @@ impl Interruptions {
     }
 
     /// Returns whether the test should continue because no statement has been interrupted yet. Returns `false` after
-    /// [`SOON`] in any case, since `KILL QUERY` may never hit a short statement on a busy machine or on MariaDB 10.5.
-    pub fn are_awaited(&self) -> bool {
-        !self.has_failed.load(Ordering::Relaxed) && self.start.elapsed() < SOON
+    /// [`AMPLE_TIME`] in any case, since `KILL QUERY` may never hit a short statement on a busy machine or on MariaDB
+    /// 10.5.
+    pub fn should_keep_trying(&self) -> bool {
+        !self.has_failed.load(Ordering::Relaxed) && self.start.elapsed() < AMPLE_TIME
     }
 
     /// Reports the test as skipped if no statement was interrupted, because it has then proved nothing.

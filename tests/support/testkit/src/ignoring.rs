@@ -6,7 +6,7 @@ use diesel::{
     r2d2::{Error, ManageConnection, Pool},
 };
 
-use crate::{backend::DbConnection, world::Manager};
+use crate::{backend::DbConnection, common::Manager};
 
 /// A connection manager whose `has_broken` always returns `false`.
 pub struct IgnoringManager(Manager);

@@ -15,7 +15,7 @@ use std::{
 
 use url::Url;
 
-use crate::world::wait_until;
+use crate::common::wait_until;
 
 // The first byte of a command packet in the MySQL protocol.
 const QUERY: u8 = 0x03;

@@ -1,9 +1,10 @@
-//! Helpers that the test programs share. Most tests need only [`world`].
+//! Helpers that the test programs share. Most tests need only [`common`].
 
 pub mod backend;
 pub mod challenges;
 pub mod child;
 pub mod clusters;
+pub mod common;
 pub mod database;
 pub mod failing;
 pub mod formats;
@@ -16,6 +17,5 @@ pub mod logged;
 pub mod nonblocking;
 pub mod program;
 pub mod proxy;
-pub mod refusals;
 pub mod round_trips;
-pub mod world;
+pub mod statement_failures;

@@ -12,7 +12,7 @@ use std::{
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::world::{PATIENCE, wait_at_most, wait_until};
+use crate::common::{PATIENCE, wait_at_most, wait_until};
 
 /// A running program. Dropping this value kills it.
 pub struct Program {

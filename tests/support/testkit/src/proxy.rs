@@ -15,7 +15,7 @@ use std::{
 use socket2::SockRef;
 use test_server::Server;
 
-use crate::world::wait_until;
+use crate::common::wait_until;
 
 /// How often a forwarding thread checks whether its connection's [`Mode`] has changed.
 const POLL: Duration = Duration::from_millis(2);
@@ -79,7 +79,7 @@ impl Proxy {
     }
 
     /// Sends new connections to `server`. Existing connections are not affected.
-    pub fn lead_to(&self, server: &Server) {
+    pub fn redirect_to(&self, server: &Server) {
         *lock(&self.shared.upstream) = address(server);
     }
 

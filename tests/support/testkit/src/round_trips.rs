@@ -2,7 +2,7 @@
 
 use diesel::{connection::LoadConnection, prelude::*, sql_query, sql_types::Text};
 
-use crate::{backend::Db, world::*};
+use crate::{backend::Db, common::*};
 
 #[derive(QueryableByName)]
 struct Counter {
@@ -34,7 +34,7 @@ pub fn round_trips_of<C: LoadConnection<Backend = Db>>(conn: &mut C, work: impl 
 
 /// Returns a number that increases whenever `session` runs a statement. It is read through another connection, so that
 /// reading it doesn't change it.
-pub fn last_statement(session: u64) -> i64 {
+pub fn statement_counter(session: u64) -> i64 {
     let query = if is_mysql() {
         format!(
             "SELECT CAST(VARIABLE_VALUE AS SIGNED) AS number FROM performance_schema.status_by_thread \

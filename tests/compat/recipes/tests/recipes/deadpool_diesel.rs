@@ -7,7 +7,7 @@ use deadpool_diesel::{
     mysql::{Manager, Pool},
 };
 use diesel_named_lock::{NamedLockError, NamedLockExt};
-use testkit::world::{SOON, assert_free, assert_free_soon, fresh, holder, id, server, wait_until};
+use testkit::common::{AMPLE_TIME, assert_free, assert_free_soon, holder, id, server, unique_name, wait_until};
 use tokio::{task::spawn_blocking, time::timeout};
 
 fn pool_of_one() -> Pool {
@@ -16,11 +16,11 @@ fn pool_of_one() -> Pool {
 
 #[tokio::test]
 async fn deadpool_diesel_runs_a_section_in_interact() {
-    let (name, conn) = (fresh("deadpool"), pool_of_one().get().await.unwrap());
+    let (name, conn) = (unique_name("deadpool"), pool_of_one().get().await.unwrap());
     let section = {
         let name = name.clone();
         move |conn: &mut diesel::MysqlConnection| {
-            conn.with_named_lock(&*name, SOON, |conn| Ok::<_, NamedLockError>((id(conn), holder(&name))))
+            conn.with_named_lock(&*name, AMPLE_TIME, |conn| Ok::<_, NamedLockError>((id(conn), holder(&name))))
         }
     };
     let (session, seen_holder) = conn.interact(section).await.unwrap().unwrap();
@@ -30,12 +30,12 @@ async fn deadpool_diesel_runs_a_section_in_interact() {
 
 #[tokio::test]
 async fn deadpool_diesel_finishes_a_section_whose_future_is_dropped() {
-    let (name, pool, (finish, finished)) = (fresh("deadpool"), pool_of_one(), channel());
+    let (name, pool, (finish, finished)) = (unique_name("deadpool"), pool_of_one(), channel());
     let conn = pool.get().await.unwrap();
     let section = conn.interact({
         let name = name.clone();
         move |conn| {
-            conn.with_named_lock(&*name, SOON, |_| {
+            conn.with_named_lock(&*name, AMPLE_TIME, |_| {
                 finished.recv().unwrap();
                 Ok::<_, NamedLockError>(())
             })

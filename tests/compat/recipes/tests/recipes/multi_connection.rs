@@ -3,7 +3,7 @@
 
 use diesel::{Connection, MultiConnection, MysqlConnection};
 use diesel_named_lock::{NamedLockError, NamedLockExt};
-use testkit::world::{SOON, assert_free, fresh, holder, id, server};
+use testkit::common::{AMPLE_TIME, assert_free, holder, id, server, unique_name};
 
 #[derive(MultiConnection)]
 enum AnyConnection {
@@ -12,9 +12,10 @@ enum AnyConnection {
 
 #[test]
 fn multi_connection_runs_a_section_on_its_mysql_variant() {
-    let name = fresh("multi");
+    let name = unique_name("multi");
     let AnyConnection::Mysql(conn) = &mut AnyConnection::establish(server().url()).unwrap();
-    let held = conn.with_named_lock(&*name, SOON, |conn| Ok::<_, NamedLockError>(holder(&name) == Some(id(conn))));
+    let held =
+        conn.with_named_lock(&*name, AMPLE_TIME, |conn| Ok::<_, NamedLockError>(holder(&name) == Some(id(conn))));
     assert!(held.unwrap());
     assert_free(&name);
 }

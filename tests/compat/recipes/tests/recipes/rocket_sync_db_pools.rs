@@ -4,7 +4,7 @@ use diesel::MysqlConnection;
 use diesel_named_lock::{NamedLockError, NamedLockExt};
 use rocket::figment::{util::map, value::Value};
 use rocket_sync_db_pools::database;
-use testkit::world::{SOON, assert_free, fresh, holder, id, server};
+use testkit::common::{AMPLE_TIME, assert_free, holder, id, server, unique_name};
 
 #[database("shop")]
 struct Shop(MysqlConnection);
@@ -16,11 +16,11 @@ async fn rocket_runs_a_section_in_run() {
     let database = map! { "url" => Value::from(server().url()), "pool_size" => Value::from(1), "timeout" => timeout };
     let figment = rocket::Config::figment().merge(("databases", map! { "shop" => database }));
     let rocket = rocket::custom(figment).attach(Shop::fairing()).ignite().await.unwrap();
-    let name = fresh("rocket");
+    let name = unique_name("rocket");
     let section = {
         let name = name.clone();
         move |conn: &mut MysqlConnection| {
-            conn.with_named_lock(&*name, SOON, |conn| Ok::<_, NamedLockError>((id(conn), holder(&name))))
+            conn.with_named_lock(&*name, AMPLE_TIME, |conn| Ok::<_, NamedLockError>((id(conn), holder(&name))))
         }
     };
     let (session, seen_holder) = Shop::get_one(&rocket).await.unwrap().run(section).await.unwrap();

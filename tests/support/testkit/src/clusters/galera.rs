@@ -6,15 +6,15 @@ use diesel::{connection::SimpleConnection, prelude::*, sql_query, sql_types::Tex
 use tempfile::TempDir;
 use test_server::{Server, galera_library};
 
-use super::{connect_to, low_port, start, stop};
+use super::{connect_to, reserve_port, start, stop};
 use crate::{
     backend::DbConnection,
-    world::{LONG_PATIENCE, connect, wait_at_most, wait_until},
+    common::{LONG_PATIENCE, connect, wait_at_most, wait_until},
 };
 
 /// Starts a cluster that has only one node.
 pub fn first_node() -> Server {
-    start_node(low_port(), &[], None)
+    start_node(reserve_port(), &[], None)
 }
 
 /// A Galera cluster of three nodes. The first node bootstraps it.
@@ -25,10 +25,10 @@ pub struct Cluster {
 
 impl Cluster {
     pub fn start() -> Self {
-        let (port, basedir) = (low_port(), basedir());
+        let (port, basedir) = (reserve_port(), basedir());
         let first = start_node(port, &[], Some(basedir.path()));
         // The nodes join one after the other, because simultaneous joins interfere with each other and take longer.
-        let [second, third] = [(); 2].map(|()| start_node(low_port(), &[port], Some(basedir.path())));
+        let [second, third] = [(); 2].map(|()| start_node(reserve_port(), &[port], Some(basedir.path())));
         let cluster = Self { nodes: [first, second, third], _basedir: basedir };
         cluster.wait_for_all();
         cluster
@@ -92,7 +92,7 @@ fn start_node(port: u16, peers: &[u16], basedir: Option<&Path>) -> Server {
     let peers: Vec<String> = peers.iter().map(|port| format!("127.0.0.1:{port}")).collect();
     let provider = [
         &format!("gmcast.listen_addr=tcp://127.0.0.1:{port}"),
-        &format!("ist.recv_addr=127.0.0.1:{}", low_port()),
+        &format!("ist.recv_addr=127.0.0.1:{}", reserve_port()),
         "gcache.size=1M",
         // A restarted node joins like a new one, instead of recovering its saved view of the cluster.
         "pc.recovery=FALSE",

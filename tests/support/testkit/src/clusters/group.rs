@@ -3,8 +3,8 @@
 use diesel::connection::SimpleConnection;
 use test_server::Server;
 
-use super::{connect_to, low_port, side_by_side, start};
-use crate::world::{LONG_PATIENCE, number, wait_at_most, wait_until};
+use super::{connect_to, in_parallel, reserve_port, start};
+use crate::common::{LONG_PATIENCE, number, wait_at_most, wait_until};
 
 #[derive(Clone, Copy)]
 pub enum Mode {
@@ -14,8 +14,8 @@ pub enum Mode {
 
 /// Starts a group of `N` members, and waits until all are online. The first member bootstraps the group.
 pub fn start_group<const N: usize>(mode: Mode) -> [Server; N] {
-    let ports = [(); N].map(|()| low_port());
-    let servers: [Server; N] = side_by_side(|number| start_member(mode, number, &ports));
+    let ports = [(); N].map(|()| reserve_port());
+    let servers: [Server; N] = in_parallel(|number| start_member(mode, number, &ports));
     for (index, server) in servers.iter().enumerate() {
         let join = match index {
             0 => {

@@ -13,7 +13,7 @@ use test_server::{Product, Server, free_port};
 
 use crate::{
     backend::DbConnection,
-    world::{SOON, fresh, get_lock, number, wait_until},
+    common::{AMPLE_TIME, get_lock, number, unique_name, wait_until},
 };
 
 /// The options that start MariaDB without InnoDB.
@@ -26,7 +26,7 @@ pub fn start(options: &[&str]) -> Server {
 }
 
 /// Calls `start` with each index from 0 to `N - 1`, each on its own thread, and returns the results in order.
-pub fn side_by_side<const N: usize, T: Send>(start: impl Fn(usize) -> T + Sync) -> [T; N] {
+pub fn in_parallel<const N: usize, T: Send>(start: impl Fn(usize) -> T + Sync) -> [T; N] {
     thread::scope(|scope| {
         let start = &start;
         let starting: [_; N] = std::array::from_fn(|number| scope.spawn(move || start(number)));
@@ -38,7 +38,7 @@ pub fn connect_to(server: &Server) -> DbConnection {
     DbConnection::establish(server.url()).expect("a connection")
 }
 
-/// Returns the name of the table that lists sessions. Unlike [`crate::world::process_list`], this doesn't start the
+/// Returns the name of the table that lists sessions. Unlike [`crate::common::process_list`], this doesn't start the
 /// shared server.
 pub fn process_list() -> &'static str {
     if Product::wanted().is_mariadb() || Product::wanted() == Product::MySql5_7 {
@@ -86,19 +86,19 @@ pub fn resume(server: &Server) {
 
 pub fn kill_9(server: &Server) {
     signal(server, Signal::KILL);
-    assert!(server.ends_within(SOON));
+    assert!(server.ends_within(AMPLE_TIME));
 }
 
 /// Reserves a loopback port for a program that will listen on it later. Neither another test nor an outgoing connection
 /// takes the port in the meantime.
-pub fn low_port() -> u16 {
+pub fn reserve_port() -> u16 {
     free_port().expect("a free port")
 }
 
 /// Asserts that a table created through `one` is replicated to the server of `other`.
 #[track_caller]
 pub fn assert_follows(one: &mut DbConnection, other: &mut DbConnection) {
-    let table = fresh("arrives");
+    let table = unique_name("arrives");
     one.batch_execute(&format!("CREATE TABLE test.{table} (n INT PRIMARY KEY)")).unwrap();
     let count = format!("SELECT COUNT(*) AS number FROM information_schema.TABLES WHERE TABLE_NAME = '{table}'");
     wait_until("the second server to follow the first", || number(other, &count) == Some(1));
@@ -108,6 +108,6 @@ pub fn assert_follows(one: &mut DbConnection, other: &mut DbConnection) {
 /// locks.
 #[track_caller]
 pub fn assert_both_grant(one: &mut DbConnection, other: &mut DbConnection) {
-    let name = fresh("both");
+    let name = unique_name("both");
     assert_eq!([get_lock(one, &name, 0), get_lock(other, &name, 0)], [Some(1), Some(1)]);
 }

@@ -3,11 +3,11 @@
 use diesel::connection::SimpleConnection;
 use test_server::{Product, Server};
 
-use super::{assert_follows, connect_to, side_by_side, start};
+use super::{assert_follows, connect_to, in_parallel, start};
 
 /// Starts `N` servers. The first is the primary, and the others are its read-only replicas.
 pub fn primary_and_replicas<const N: usize>() -> [Server; N] {
-    let servers: [Server; N] = side_by_side(|number| match number {
+    let servers: [Server; N] = in_parallel(|number| match number {
         0 => start(&["--server-id=1", "--log-bin=bin"]),
         _ => start(&[&format!("--server-id={}", number + 1), "--relay-log=relay", "--read-only=ON"]),
     });

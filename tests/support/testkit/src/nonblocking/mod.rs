@@ -1,5 +1,5 @@
 //! Async connections, pools and helpers. To observe the server from another session, async tests use the blocking
-//! helpers in [`crate::world`].
+//! helpers in [`crate::common`].
 
 pub mod polling;
 
@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::{
     backend::{AsyncDbConnection, Db},
-    world::{PATIENCE, fresh, server},
+    common::{PATIENCE, server, unique_name},
 };
 
 pub type Manager = AsyncDieselConnectionManager<AsyncDbConnection>;
@@ -54,7 +54,7 @@ pub async fn id<C: AsyncConnection<Backend = Db>>(conn: &mut C) -> u64 {
 
 /// Polls `future` until `condition` is true, and then drops the future. Panics if the future completes first, or after
 /// [`PATIENCE`]. `what` describes the condition in the panic message.
-pub async fn drop_once<F: Future>(future: F, what: &str, condition: impl Fn() -> bool) {
+pub async fn drop_when<F: Future>(future: F, what: &str, condition: impl Fn() -> bool) {
     let met = async {
         while !condition() {
             sleep(Duration::from_millis(1)).await;
@@ -73,14 +73,14 @@ pub async fn begin<C: AsyncConnection<Backend = Db>>(conn: &mut C) -> QueryResul
 
 /// Creates a table with one integer column `n`, and returns its name. The table is never dropped.
 pub async fn table<C: AsyncConnection<Backend = Db>>(conn: &mut C) -> String {
-    let table = fresh("table");
+    let table = unique_name("table");
     conn.batch_execute(&format!("CREATE TABLE {table} (n INT) ENGINE=InnoDB")).await.expect("CREATE TABLE");
     table
 }
 
 /// Waits until `done` returns `true`, while other tasks keep running. Panics after [`PATIENCE`].
 pub async fn until(what: &str, done: impl Fn() -> bool) {
-    drop_once(std::future::pending::<()>(), what, done).await;
+    drop_when(std::future::pending::<()>(), what, done).await;
 }
 
 /// For each `name => function(size);`, defines a module `name` with two tests. They call `function` with a bb8 pool and

@@ -16,26 +16,26 @@ use url::Url;
 use crate::backend::AsyncDbConnection;
 
 pub async fn connect_to(url: &str) -> AsyncDbConnection {
-    AsyncDbConnection::establish(&for_the_driver(url)).await.expect("an async connection")
+    AsyncDbConnection::establish(&async_driver_url(url)).await.expect("an async connection")
 }
 
 /// Adapts a URL for mysql_async. Removes the parameters, which are meant for the C client libraries, and stops the
 /// driver from switching to the server's Unix socket, which would bypass a proxy.
-pub fn for_the_driver(url: &str) -> String {
+pub fn async_driver_url(url: &str) -> String {
     format!("{}?prefer_socket=false", url.split('?').next().expect("a part before it"))
 }
 
 /// Returns whether the connection is marked as broken, which a pool checks before it reuses a connection.
-pub fn is_marked(conn: &mut AsyncDbConnection) -> bool {
+pub fn is_marked_broken(conn: &mut AsyncDbConnection) -> bool {
     <AsyncDbConnection as AsyncConnection>::TransactionManager::is_broken_transaction_manager(conn)
 }
 
-/// [`polled`] holds a read lock during each poll, so that [`forward_slowly`] can wait for the poll to end.
+/// [`poll_at_most`] holds a read lock during each poll, so that [`forward_slowly`] can wait for the poll to end.
 static POLL: RwLock<()> = RwLock::new(());
 
 /// Polls `future` at most `times` times, once per wake-up. If it is still pending after that, drops it and returns
 /// `None`.
-pub async fn polled<F: Future>(times: u32, future: F) -> Option<F::Output> {
+pub async fn poll_at_most<F: Future>(times: u32, future: F) -> Option<F::Output> {
     let (mut future, mut left) = (pin!(future), times);
     poll_fn(|cx| {
         let polling = POLL.read();
@@ -52,10 +52,10 @@ pub async fn polled<F: Future>(times: u32, future: F) -> Option<F::Output> {
     .await
 }
 
-/// Connects through a proxy that forwards nothing while [`polled`] is polling a future. Each query therefore returns
-/// `Pending` at least once. Without the proxy, the response could arrive within the same poll if the thread were
-/// preempted right after sending the query.
-pub async fn connect_slowly_to(url: &str) -> AsyncDbConnection {
+/// Connects through a proxy that forwards nothing while [`poll_at_most`] is polling a future. Each query therefore
+/// returns `Pending` at least once. Without the proxy, the response could arrive within the same poll if the thread
+/// were preempted right after sending the query.
+pub async fn connect_for_polling(url: &str) -> AsyncDbConnection {
     let mut url = Url::parse(url).expect("a URL");
     let server = (url.host_str().expect("a host").to_owned(), url.port().expect("a port"));
     let proxy = TcpListener::bind(("127.0.0.1", 0)).expect("a free port");

@@ -27,7 +27,7 @@ use crate::backend::{Db, DbConnection};
 pub type Manager = ConnectionManager<DbConnection>;
 
 /// A generous time limit for something that should happen promptly, such as acquiring a free lock.
-pub const SOON: Duration = Duration::from_secs(20);
+pub const AMPLE_TIME: Duration = Duration::from_secs(20);
 
 /// How long a test waits for one event before it fails. The start of a server must not count against this.
 pub const PATIENCE: Duration = Duration::from_secs(60);
@@ -100,11 +100,11 @@ pub fn connect() -> DbConnection {
 
 /// Returns a pool of one connection, so that each checkout sees any state that the previous one left behind.
 pub fn pool_of_one() -> Pool<Manager> {
-    Pool::builder().max_size(1).connection_timeout(SOON).build(Manager::new(server().url())).expect("a pool")
+    Pool::builder().max_size(1).connection_timeout(AMPLE_TIME).build(Manager::new(server().url())).expect("a pool")
 }
 
 /// Returns a name for a lock or a table that begins with `what` and is unique across tests and test runs.
-pub fn fresh(what: &str) -> String {
+pub fn unique_name(what: &str) -> String {
     static COUNT: AtomicU32 = AtomicU32::new(0);
     static RUN: LazyLock<u64> = LazyLock::new(|| {
         let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("a clock after 1970");
@@ -266,7 +266,7 @@ pub fn wait_until_running(id: u64, pattern: &str) {
 /// Opens a session with a `wait_timeout` of `seconds`, and waits until the server closes it. Unlike a sleep, this
 /// proves that the time has passed on the server's clock, for every session that was already idle.
 pub fn outlast_idle_session(seconds: u64) {
-    let name = fresh("idle");
+    let name = unique_name("idle");
     let mut idle = hold_elsewhere(&name);
     idle.conn.batch_execute(&format!("SET wait_timeout = {seconds}")).expect("SET wait_timeout");
     wait_at_most(Duration::from_secs(seconds) + PATIENCE, "an idle session to end", || holder(&name).is_none());

@@ -21,7 +21,7 @@ const PROBE: &str = "@diesel_named_lock_probe";
 
 /// One run of an operation, in which one of its statements fails.
 #[derive(Clone)]
-pub struct Refusal {
+pub struct StatementFailure {
     proxy: Arc<InterruptingProxy>,
     /// The statement that fails, counted from 1.
     number: u32,
@@ -37,22 +37,23 @@ pub struct Refusal {
 /// There are four series of runs: the statement fails either once or at every attempt, and autocommit is either on or
 /// off. Each series ends with a run in which nothing fails. Each run prints its failing statement, so the last such
 /// line in a failed test's output identifies the run.
-pub fn refusals(tcp_url: &str) -> impl Iterator<Item = Refusal> + use<> {
+pub fn statement_failures(tcp_url: &str) -> impl Iterator<Item = StatementFailure> + use<> {
     let proxy = Arc::new(InterruptingProxy::to(tcp_url));
     [(true, 1), (true, u32::MAX), (false, 1), (false, u32::MAX)].into_iter().flat_map(move |(autocommit, times)| {
-        let mut last = Refusal { proxy: proxy.clone(), number: 0, times, refused: Arc::new(true.into()), autocommit };
+        let mut last =
+            StatementFailure { proxy: proxy.clone(), number: 0, times, refused: Arc::new(true.into()), autocommit };
         iter::from_fn(move || {
             let was_refused = last.refused.load(SeqCst);
             assert!(was_refused || last.number > 1, "the operation has sent no statement");
             assert!(last.number == 0 || last.proxy.interrupted() > 0, "the proxy has not recognised the statement");
             last.proxy.stop();
-            last = Refusal { number: last.number + 1, refused: Arc::default(), ..last.clone() };
+            last = StatementFailure { number: last.number + 1, refused: Arc::default(), ..last.clone() };
             was_refused.then(|| last.clone())
         })
     })
 }
 
-impl Refusal {
+impl StatementFailure {
     /// Returns the connection on which the operation is to run.
     pub fn connect(&self) -> DbConnection {
         let mut conn = DbConnection::establish(self.proxy.url()).expect("a connection through the proxy");
@@ -82,9 +83,9 @@ impl Refusal {
 
     /// Returns a hook that counts statements, and tells the proxy to interrupt the chosen one just before it is sent.
     fn hook(&self) -> impl Instrumentation {
-        let (refusal, mut sent) = (self.clone(), 0);
+        let (failure, mut sent) = (self.clone(), 0);
         before_each_statement(move |sql| {
-            let Self { proxy, number, times, refused, autocommit } = &refusal;
+            let Self { proxy, number, times, refused, autocommit } = &failure;
             sent += 1;
             if sent == *number {
                 let sql = sql.split(" -- binds").next().unwrap_or(sql);
