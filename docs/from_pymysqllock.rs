@@ -1,4 +1,4 @@
-//! The program in Rust.
+//! Runs a task under a named lock. This is the Rust version of a Python program that uses PyMySQLLock.
 
 use std::{env, error::Error, io, time::Duration};
 
@@ -11,7 +11,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let lock = NamedLock::new(name)?.timeout(Duration::from_secs(60)).acquire(conn)?;
     let lock = lock.keep_alive(Duration::from_secs(10))?;
     critical_task()?;
-    // Dropping the guard would release the lock too, but `release` also confirms that it was held to the end.
+    // Dropping the guard would release the lock too, but `release` also confirms that the lock was held to the end.
     lock.into_guard().release()?;
     Ok(())
 }

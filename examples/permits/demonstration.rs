@@ -47,7 +47,7 @@ fn kill_one_of_the_processes(conn: &mut MysqlConnection, url: &str) -> Result<i3
     }
 }
 
-/// Kills a process while it is rendering a page, and returns the number of that process.
+/// Kills a process that is rendering a page, and returns the number of that process.
 fn kill_a_holder(conn: &mut MysqlConnection, processes: &mut [Child]) -> Result<i32, Box<dyn Error>> {
     let start = Instant::now();
     let rendered = pages::table.select(Page::as_select()).order(pages::entered.desc());

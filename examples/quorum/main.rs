@@ -57,8 +57,8 @@ fn connect(urls: &[String]) -> Result<Quorum<Manager>, Box<dyn Error>> {
     let pool = |url: &String| Pool::builder().max_size(4).min_idle(Some(0)).build_unchecked(Manager::new(url));
     let nodes = ["db-1", "db-2", "db-3"].iter().zip(urls);
     let quorum = nodes.fold(Quorum::builder(), |quorum, (name, url)| quorum.node(*name, pool(url)));
-    // Allow slow responses, in case the machine is busy. The killed server does not delay the clients by this time,
-    // because it refuses connections at once.
+    // Allow slow responses, in case the machine is busy. The clients don't wait this long for the killed server,
+    // because that server refuses connections at once.
     Ok(quorum.answer_within(Duration::from_secs(10)).build()?)
 }
 

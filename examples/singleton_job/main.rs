@@ -1,5 +1,5 @@
-//! Three hosts call a nightly job every ten minutes, for four days. One run fails, one is killed, and one night all
-//! hosts are down.
+//! Three hosts call a nightly job every ten minutes, for four days. One run fails, and another is killed. During one
+//! night, all hosts are down.
 //!
 //! `job` and `tick` are the application's code. The rest of the file takes the place of cron, and simulates the passing
 //! days by setting the clock of each database session.

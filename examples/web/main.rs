@@ -2,8 +2,8 @@
 //! the requests.
 //!
 //! Each request reads the stock, writes it back reduced by one, and records a sale. Without a lock, concurrent requests
-//! would overwrite each other's updates. The lock must also not leak when a client disconnects, which drops the
-//! handler's future. The application's code is in `service.rs`.
+//! would overwrite each other's updates. When a client disconnects, the handler's future is dropped, and the lock must
+//! not leak in that case. The application's code is in `service.rs`.
 //!
 //! `examples/run web` runs this example on a private server, or on the server at `DATABASE_URL` if that is set.
 

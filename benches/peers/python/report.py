@@ -27,8 +27,8 @@ The results below come from this run:"""
 
 REQUEST = """\
 In the first tables, a *request* is the work that an async service does for one caller: it checks out a connection from
-bb8, acquires the lock, runs one query and releases the lock. Each round trip to the server takes 1 ms. With 8 tasks,
-the value is the elapsed time divided by the number of requests.
+bb8, acquires the lock, runs one query and releases the lock. Each round trip to the server takes 1 ms. In the tables
+for 8 tasks, each value is the elapsed time divided by the number of requests.
 
 distributed-lock-mysql holds its lock on a connection from its own pool, so it needs a second checkout for the query.
 For the cost of a lock without a network, see the tables of *uncontended* sections."""
@@ -39,8 +39,8 @@ CHART = "![Time of an uncontended blocking section](benchmark.svg)"
 METHOD = f"""## Method
 
 * **The percentage in parentheses** is the spread between the rounds: their interquartile range divided by their median.
-  In a table's first row, and in tables without a ratio, it is the spread of the measured value. Elsewhere, it is the
-  spread of the ratio. Counts have no spread.
+  In a table's first row, and in tables without a ratio, the percentage is the spread of the measured value. Elsewhere,
+  it is the spread of the ratio. Counts have no spread.
 * **A result is marked as noisy** if its spread is above {MAX_SPREAD:.0%}, or if other processes used more
   than {MAX_OTHERS} CPUs during the measurement.
 * **Uncontended sections** run on warm connections through the Unix socket, with the client and the server pinned to one
