@@ -1,9 +1,9 @@
 //! Fencing tokens, with which another system can refuse the writes of a holder that has lost its lock.
 //!
-//! A lock holder can be paused, for example by swapping or while its virtual machine is moved, and lose its session
-//! during the pause. When it resumes, it may still write to another system, such as a file store, a queue or another
-//! database. A named lock can't prevent that write, and nothing can warn the holder in time. But the other system can
-//! refuse the write if it knows which holder came later:
+//! A lock holder can be paused, for example by swapping or while its virtual machine is moved. It may lose its session
+//! during the pause. When the holder resumes, it may still write to another system, such as a file store, a queue or
+//! another database. A named lock can't prevent that write, and nothing can warn the holder in time. But the other
+//! system can refuse the write if it knows which holder came later:
 //!
 //! ```text
 //! holder A   lock ─ token 33 ─ paused ·······························─ write, 33 ─▶ refused: 34 was here
@@ -56,9 +56,9 @@
 //! * **A system that does not compare tokens is not protected.** A token does nothing by itself.
 //! * **Tokens from different databases can't be compared.** A lock belongs to the whole server, but each database has
 //!   its own table of tokens. All programs that share a lock must therefore use the same current database.
-//! * **Tokens are only as durable as the server's commits.** They survive a crash of the server. They may be lost in a
-//!   failover to a replica that lacks the last commits, when an old backup is restored, or when the table is dropped
-//!   and created again. They may also be lost in a power failure if `innodb_flush_log_at_trx_commit` is not 1 (MySQL
+//! * **Tokens are only as durable as the server's commits.** They survive a crash of the server. They may be lost when
+//!   an old backup is restored, when the table is dropped and created again, or in a failover to a replica that lacks
+//!   the last commits. They may also be lost in a power failure if `innodb_flush_log_at_trx_commit` is not 1 (MySQL
 //!   manual, "InnoDB Startup Options"). After such an event, raise the tokens before any program acquires the lock:
 //!   `UPDATE named_lock_fences SET token = token + 1000000`.
 //! * **Tokens ignore the letter case of the lock's name.** `Report` and `report` share one sequence of tokens, because
@@ -66,9 +66,10 @@
 //!   stale write is never accepted because of this.
 //! * **Tokens that are issued inside Diesel's test transaction** are rolled back with that transaction.
 //! * **Issuing a token commits any transaction that raw SQL has begun**, whether with `batch_execute("BEGIN")` or with
-//!   any statement after `SET autocommit = 0`. This is because the token must be committed before you use it. If the
-//!   commit that `next_token` sends waits for a backup and `KILL QUERY` interrupts it, the server may roll back your
-//!   changes without reporting an error. So commit your own changes before you call `next_token`.
+//!   any statement after `SET autocommit = 0`. This is because the token must be committed before you use it. The
+//!   commit that `next_token` sends may have to wait for a backup. If `KILL QUERY` interrupts the waiting commit, the
+//!   server may roll back your changes without reporting an error. So commit your own changes before you call
+//!   `next_token`.
 
 // `blocking` and `nonblocking` contain the public functions, which are thin wrappers around `protocol`. `protocol`
 // checks the transaction state, calls `sql`, and converts the result into a token or a `FenceError`. `sql` contains the

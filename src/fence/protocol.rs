@@ -1,4 +1,4 @@
-//! The logic for issuing and checking tokens that the blocking and async functions share.
+//! The logic for issuing and checking tokens. The blocking and async functions share this code.
 
 use diesel::result::Error as Diesel;
 

@@ -27,16 +27,16 @@ struct IssueToken<'a> {
     key: &'a [u8],
 }
 
-/// Reads the token that [`IssueToken`] stored in the session, the autocommit setting, and whether the session holds the
-/// lock. With `RESET`, the statement sets the stored token to 0 instead of reading it. Both forms have almost the same
-/// text, so a proxy that routes statements by their text sends both to the same server.
+/// Reads three values: the token that [`IssueToken`] stored in the session, the autocommit setting, and whether the
+/// session holds the lock. With `RESET`, the statement sets the stored token to 0 instead of reading it. Both forms
+/// have almost the same text, so a proxy that routes statements by their text sends both to the same server.
 pub(crate) struct ReadToken<'a, const RESET: bool> {
     lock: &'a LockName,
 }
 
-/// Increments the row's `checks` counter if `token` is the newest token, which also locks the row. A locking read would
-/// not be enough in a cluster, where only writes conflict between nodes (Galera documentation, "Certification-Based
-/// Replication").
+/// Increments the row's `checks` counter if `token` is the newest token. The update also locks the row. A locking read
+/// would not be enough in a cluster, where only writes conflict between nodes (Galera documentation,
+/// "Certification-Based Replication").
 struct CountCheck<'a> {
     token: u64,
     key: &'a [u8],
@@ -164,7 +164,8 @@ pub(crate) async fn locked_token<D: Driver<C>, C>(conn: &mut C, key: &[u8], toke
 async fn locked_token_once<D: Driver<C>, C>(conn: &mut C, key: &[u8], token: u64) -> QueryResult<Option<u64>> {
     if D::IS_ASYNC {
         // If the application has cancelled a statement, its response may still be unread, and the `UPDATE` could
-        // mistake that response for its own. Send a ping first, because a ping carries a nonce that detects this.
+        // mistake that response for its own. Send a ping first, because the ping's nonce reveals a response that
+        // belongs to another statement.
         D::query(conn, &Ping).await?;
     }
     for pause in pauses() {

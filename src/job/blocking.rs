@@ -52,9 +52,9 @@ impl SingletonJob {
     /// If the compiler can't infer the types of `work` or of its error, see the advice at
     /// [`with_named_lock`](crate::NamedLockExt::with_named_lock).
     ///
-    /// Frequent calls are cheap, because a job with a ledger first checks whether it is due without acquiring the lock.
-    /// The call ends there if the job is certainly not due. That requires that the last run has ended, and that the
-    /// session reads the ledger's latest committed state.
+    /// Frequent calls are cheap, because a job with a ledger checks whether it is due before it acquires the lock. If
+    /// the job is certainly not due, the call returns without acquiring the lock. The check is certain only if the last
+    /// run has ended and the session reads the ledger's latest committed state.
     ///
     /// On a connection with a warm statement cache, a job with a ledger takes thirteen round trips for a run, or three
     /// if it is not due. A job without a ledger takes two. `lock_per_key` adds five round trips to a run,
@@ -184,10 +184,10 @@ impl SingletonJob {
     ///
     /// * With a [key](Self::once_for), it is the last run for that key.
     /// * With [`once_per`](Self::once_per), it is the last run for a period.
-    /// * With [`at_most_every`](Self::at_most_every) and no key, it is the run from which the interval counts, which is
-    ///   normally the job's last run with or without a key.
-    /// * With none of these options, it is the last run for a period if the job's name has ever run with periods, and
-    ///   otherwise the last run for any key.
+    /// * With [`at_most_every`](Self::at_most_every) and no key, it is the run from which the interval counts. That is
+    ///   normally the job's last run, whether or not that run had a key.
+    /// * With none of these options, it is the last run for a period, if a job of this name has ever run with periods.
+    ///   Otherwise it is the last run for any key.
     ///
     /// This method does not acquire or wait for a lock, and changes nothing, so it is suitable for a health check. On a
     /// connection with a warm statement cache, it takes two round trips if the last run has ended, three if that run is
@@ -244,8 +244,8 @@ impl SingletonJob {
         ready(self.resolve_database::<Blocking, C>(conn)).map(|job| job.lock_name())
     }
 
-    /// Makes the job, or its key, due for one more successful run. The count of attempts starts again, so the job or
-    /// key is no longer given up. The rest of its status does not change.
+    /// Makes the job or its key due again, so that it can run and succeed one more time. The count of attempts starts
+    /// again, so the job or key is no longer given up. The rest of the status does not change.
     ///
     /// This method does not acquire the lock. A run in progress continues, and the job is due when that run has ended.
     /// Processes that use version 0.1 of this crate ignore the change.
@@ -255,13 +255,13 @@ impl SingletonJob {
     ///
     /// # Errors
     ///
-    /// Returns the errors of [`status`](Self::status), [`JobError::OutdatedLedger`], or
-    /// [`OpenTransaction`](crate::NamedLockError::OpenTransaction) inside a transaction.
+    /// Returns [`JobError::OutdatedLedger`] or any error of [`status`](Self::status). Inside a transaction, returns
+    /// [`OpenTransaction`](crate::NamedLockError::OpenTransaction).
     pub fn make_due<C: AnyConnection>(&self, conn: &mut C) -> Result<(), JobError> {
         ready(self.waive_last_run::<Blocking, C>(conn))
     }
 
-    /// Removes all keys of the job whose last run ended more than `age` ago, and returns the number of removed keys.
+    /// Removes each of the job's keys whose last run ended more than `age` ago, and returns the number of removed keys.
     /// **A removed key is due again.**
     ///
     /// The age of an abandoned run counts from its start. A key that is running is not removed. Keys are deleted and

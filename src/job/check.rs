@@ -5,8 +5,8 @@ use std::time::Duration;
 use super::{due::Policy, error::JobError, period::PERIOD_KEY, singleton::SingletonJob};
 
 impl SingletonJob {
-    /// Validates the job's options without any I/O. Each run does this first, but you can call it when your program
-    /// starts in order to find a mistake early.
+    /// Validates the job's options without any I/O. Each run begins with this check. To find a mistake early, you can
+    /// also call this method when your program starts.
     ///
     /// # Errors
     ///

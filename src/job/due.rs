@@ -33,7 +33,7 @@ pub(super) struct PastRun {
     /// When the run started, according to the server's clock at that time.
     pub(super) started: SystemTime,
     /// Normally equal to `started`. If the server's clock has been set back to before `started`, this is the time at
-    /// which a later call first noticed that.
+    /// which a later call first noticed the change.
     pub(super) counts_from: SystemTime,
     /// The duration of the run, or zero if it was abandoned.
     pub(super) took: Duration,
@@ -53,9 +53,10 @@ pub(super) enum Verdict {
 impl PastRun {
     /// Returns the time at which `wait` has passed since the start of the run, allowing for a clock that was set back.
     fn start_plus(self, now: SystemTime, wait: Duration) -> SystemTime {
-        // If the run seems to start in the future, the clock was set back. By the new clock, the run started no later
-        // than the moment when that was first noticed, so count from there. But if the clock reaches the recorded start
-        // before the wait is over, as when it is corrected, count from the recorded start.
+        // If the run seems to start in the future, the clock was set back. By the new clock, the run had already
+        // started when a call first noticed the change, so count from that moment. But the clock may reach the recorded
+        // start before the wait is over, for example because the clock is corrected. In that case, count from the
+        // recorded start.
         let set_back = self.counts_from.min(now) + wait;
         if now < self.started && set_back < self.started { set_back } else { self.started + wait }
     }
@@ -95,7 +96,7 @@ impl Policy {
         }
     }
 
-    /// Returns the time from which the run `past` allows another run, or `None` if it never will.
+    /// Returns the earliest time at which another run may follow the run `past`, or `None` if no run may ever follow.
     fn next_due(&self, now: SystemTime, past: PastRun, interval: Option<Duration>) -> Option<SystemTime> {
         let next = self.retry_delay(past).or(interval).map(|wait| past.start_plus(now, wait));
         let Some(periods) = self.periods() else { return next };
@@ -107,7 +108,7 @@ impl Policy {
         Some(next.map_or(end, |next| next.max(earliest).min(end)))
     }
 
-    /// Returns the time from the start of a run to its retry, or `None` if it gets no retry.
+    /// Returns the time from the start of a run to its retry, or `None` if the run is not retried.
     fn retry_delay(&self, past: PastRun) -> Option<Duration> {
         let backoff = self.backoff.map_or(Duration::ZERO, |(first, max)| {
             let doubled = (1..past.attempt.min(100)).fold(first, |delay, _| max.min(2 * delay));

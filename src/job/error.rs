@@ -46,7 +46,7 @@ pub(super) const MAX_KEY_BYTES: usize = 255;
 #[non_exhaustive]
 pub enum JobError {
     /// An error of the job's lock. [`NamedLockError::work_ran`] tells you whether the closure has run. If the closure's
-    /// error type is `JobError`, this variant may also hold an error of the closure itself.
+    /// error type is `JobError`, this variant may also hold an error that the closure returned.
     #[error(transparent)]
     Lock(#[from] NamedLockError),
 
@@ -170,8 +170,8 @@ pub enum JobError {
         job: LockName,
     },
 
-    /// The key still has to be run, but the job's lock could not be acquired in time, and its holder has not started
-    /// this key. The closure has not run.
+    /// The key still has to be run, but the job's lock could not be acquired in time. The holder of the lock has not
+    /// started a run for this key. The closure has not run.
     ///
     /// This error is returned only by a job with [`wait_for_lock`](super::SingletonJob::wait_for_lock) or
     /// [`lock_per_key`](super::SingletonJob::lock_per_key). Other jobs return [`Busy`](super::JobOutcome::Busy)

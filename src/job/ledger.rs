@@ -50,7 +50,7 @@ pub(super) async fn end_read<D: Driver<C>, C>(conn: &mut C, autocommits: bool) -
 }
 
 /// Executes and commits `change`, and returns the number of affected rows. The statement must be the only one in its
-/// transaction, because it is retried after a rollback.
+/// transaction, because the statement is retried after a rollback.
 pub(super) async fn write<D: Driver<C>, C>(
     conn: &mut C,
     change: &Fragment,
@@ -96,9 +96,9 @@ pub(super) async fn commit_success<D: Driver<C>, C>(conn: &mut C, rows: Rows<'_>
     }
     let Err(first) = commit::<D, C>(conn).await else { return Ok(()) };
     D::clear_cache(conn);
-    // A second `COMMIT` that succeeds proves nothing, because it may have had nothing to commit. The first one may have
-    // taken effect despite its error, or it may have rolled back, as happens when a commit is killed while it waits for
-    // a backup. So read the ledger afterwards to see whether the end was recorded.
+    // A second `COMMIT` that succeeds proves nothing, because it may have had nothing to commit. The first `COMMIT` may
+    // have taken effect despite its error, or the transaction may have been rolled back. A rollback happens when a
+    // commit is killed while it waits for a backup. So read the ledger afterwards to see whether the end was recorded.
     if commit_with_retry::<D, C>(conn).await.is_err() {
         return Err(first);
     }

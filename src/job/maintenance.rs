@@ -76,8 +76,8 @@ impl SingletonJob {
         Ok(keys)
     }
 
-    /// Validates the options and prepares the session for a write to the ledger. The write will be committed, so, as
-    /// before a run, a Diesel transaction is refused and a transaction begun by raw SQL is committed.
+    /// Validates the options and prepares the session for a write to the ledger. The write will be committed, so this
+    /// method refuses a Diesel transaction, and commits any transaction that raw SQL has begun. A run does the same.
     async fn begin_maintenance<D: Driver<C>, C>(&self, conn: &mut C) -> Result<(), JobError> {
         self.check_values()?;
         acquire::check::<D, C>(conn, self.name())?;

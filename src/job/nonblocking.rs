@@ -335,7 +335,7 @@ impl SingletonJob {
         }
     }
 
-    /// Makes the job, or its key, due, like [`SingletonJob::make_due`](crate::job::SingletonJob::make_due).
+    /// Makes the job or its key due again, like [`SingletonJob::make_due`](crate::job::SingletonJob::make_due).
     ///
     /// If the future is dropped before it completes, the connection is marked as broken.
     ///

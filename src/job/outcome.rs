@@ -106,9 +106,9 @@ pub struct JobStatus {
     pub connection_id: ConnectionId,
     /// When the last successful run ended.
     ///
-    /// Only the last run is recorded if the ledger is not [upgraded](crate::docs::upgrading), or if version 0.1 of
-    /// this crate runs the job. After two such runs in a row, `last_success` and `failures` don't include the
-    /// first one.
+    /// If the ledger is not [upgraded](crate::docs::upgrading), or if version 0.1 of this crate runs the job, only the
+    /// last run is recorded. After two consecutive runs under either condition, `last_success` and `failures` don't
+    /// include the first of the two.
     pub last_success: Option<SystemTime>,
     /// The number of runs that failed or were abandoned since the last successful run.
     pub failures: u64,
@@ -118,7 +118,7 @@ pub struct JobStatus {
     /// [`make_due`](crate::job::SingletonJob::make_due).
     ///
     /// Versions of this crate before 0.2.1 don't record that an attempt was the last one, and neither does a ledger
-    /// that is not upgraded. For such runs, `given_up` depends only on the options of the job on which you call
+    /// that is not upgraded. In those two cases, `given_up` depends only on the options of the job on which you call
     /// `status`.
     pub given_up: bool,
 }
@@ -155,8 +155,9 @@ pub enum JobState {
 pub struct LedgerEntry {
     /// The name of the job, which by default is also the name of its lock.
     pub job: String,
-    /// The [key](crate::job::SingletonJob::once_for) of the run, or `None` in the entry for the job as a whole. That
-    /// entry shows the job's last period or, if the job has no periods, its last run for any key.
+    /// The [key](crate::job::SingletonJob::once_for) of the run, or `None` in the entry for the job as a whole. The
+    /// entry for the whole job shows the job's last period. If the job has no periods, that entry shows the last run
+    /// for any key.
     pub key: Option<String>,
     /// The last run of the job or key.
     pub status: JobStatus,

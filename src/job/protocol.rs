@@ -2,12 +2,13 @@
 //! and run the closure.
 //!
 //! Every run, in every version of this crate, holds the job's lock while it reads the ledger and records its start. A
-//! run with `lock_per_key` acquires its key lock first, stores the name of that lock in the key's row, and releases the
-//! job's lock once the start is recorded. Whoever holds the job's lock can therefore find every run in progress, so
-//! machines with and without `lock_per_key` never run the same key at once.
+//! run with `lock_per_key` acquires its key lock first, and stores the name of the key lock in the key's row. The run
+//! releases the job's lock once the start is recorded. Whoever holds the job's lock can therefore find every run in
+//! progress, so machines with and without `lock_per_key` never run the same key at once.
 //!
-//! Version 0.1 of this crate doesn't know about key locks. A `CHECK` constraint on the ledger stops that version from
-//! starting a key that is running under its key lock. MySQL enforces the constraint only from 8.0.16 on.
+//! Version 0.1 of this crate doesn't know about key locks. While a run holds a key lock, a `CHECK` constraint on the
+//! ledger stops version 0.1 from starting another run for the same key. MySQL enforces the constraint only from 8.0.16
+//! on.
 
 use std::{
     any::Any,
@@ -112,7 +113,7 @@ impl SingletonJob {
     }
 
     /// Returns a copy of the job that has the right lock names for `conn`. With `per_database`, the lock names depend
-    /// on the connection's current database, so this method queries its name.
+    /// on the connection's current database, so this method queries the name of that database.
     pub(super) async fn resolve_database<D: Driver<C>, C>(&self, conn: &mut C) -> Result<Self, JobError> {
         if !self.is_per_database {
             return Ok(self.clone());
@@ -188,7 +189,7 @@ impl SingletonJob {
         if self.needs_upgrade() || self.wait.is_some() {
             is_final || !row.is_for_key() && !self.depends_on_job_row()
         } else {
-            // A job that uses only the options of version 0.1 reports `Busy` whenever its lock is held. So it
+            // A job that uses only the options of version 0.1 reports `Busy` whenever its lock is held. So such a job
             // may report `NotDue` here only if the lock was free.
             is_final && row.reader.saw_lock_free
         }
@@ -221,8 +222,9 @@ impl SingletonJob {
         snapshot.reader().map_or(Verdict::Due, |reader| self.policy.verdict(reader.now.0, last, last_for_key))
     }
 
-    /// Returns the [`Skip`] for a job that is not due. If the job was given up, this also logs `GivenUp`, or returns
-    /// that error with `fail_if_given_up`. The caller must have ruled out that the last run is still running.
+    /// Returns the [`Skip`] for a job that is not due. If the job was given up, this method also logs the error
+    /// `GivenUp`. With `fail_if_given_up`, it returns that error instead. The caller must have ruled out that the last
+    /// run is still running.
     pub(super) fn not_due(&self, snapshot: &Snapshot, next: Option<SystemTime>) -> Skip {
         if let Some(past) =
             self.relevant_row(snapshot).and_then(Row::past_run).filter(|&past| self.policy.gives_up(past))
@@ -345,8 +347,9 @@ impl SingletonJob {
         if self.has_ledger() { section.value } else { self.closure_result(section) }
     }
 
-    /// Returns the closure's result, or the section's error (such as `Lost`) if the closure itself succeeded. If the
-    /// idle limit may have caused the loss of the lock, the limit is added to the `Lost` error.
+    /// Returns the closure's result. But if the closure succeeded and the section has an error, such as `Lost`, returns
+    /// the section's error. If the idle limit may have caused the loss of the lock, the limit is added to the `Lost`
+    /// error.
     fn closure_result<T, E: From<JobError>>(&self, section: Section<Result<T, E>>) -> Result<T, E> {
         let Some(mut error) = section.error else { return section.value };
         // The server measures idle time from the last statement, which may have been sent before the closure started.

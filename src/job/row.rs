@@ -53,7 +53,7 @@ pub(super) struct Row {
     tracked: Tracked,
     pub(super) reader: Reader,
     /// The sum of `runs` over all keys that an older version of this crate has started since the run in the period
-    /// row. This field is set only in a job row that such a key has overwritten.
+    /// row. This field is set only in a job row that the run of one of those keys has overwritten.
     pub(super) old_key_runs: Option<u64>,
 }
 
@@ -102,8 +102,8 @@ impl Row {
         RunFlags::decode(self.tracked.waived_run?, self.runs)
     }
 
-    /// Marks this period row as waived if `make_due` was called since its run started. The call is detected in the job
-    /// row `job`, because version 0.2.0 does not record `make_due` in the period row.
+    /// Marks this period row as waived if `make_due` was called after the row's run started. We look for that call in
+    /// the job row `job`, because version 0.2.0 does not record `make_due` in the period row.
     pub(super) fn inherit_waiver(&mut self, job: &Self) {
         if job.tracked.waived_run.is_some_and(|run| (self.runs..=job.runs).contains(&run)) {
             self.tracked.waived_run = Some(self.runs);
@@ -156,8 +156,9 @@ impl Row {
         (None, (missed > 0).then(|| self.tracked.failures.unwrap_or(0).saturating_add(missed)))
     }
 
-    /// Returns the row's run for the decision whether the job is due, or `None` if `make_due` was called after the run
-    /// started. A run without an end is treated as abandoned, so the caller must rule out that it is still running.
+    /// Returns the row's run as a [`PastRun`], which is used to decide whether the job is due. Returns `None` if
+    /// `make_due` was called after the run started. A run without an end is treated as abandoned, so the caller must
+    /// rule out that the run is still in progress.
     pub(super) fn past_run(&self) -> Option<PastRun> {
         let end = match (self.ended, &self.error) {
             (None, _) => RunEnd::Abandoned,

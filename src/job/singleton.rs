@@ -105,8 +105,8 @@ use crate::{error::NamedLockError, lock::NamedLock, name::LockName};
 ///   end,
 /// * **rolls back** the closure's uncommitted changes if the closure returns an error or panics.
 ///
-/// Commit your own changes before you call `run`. If the commit at the beginning of `run` has to wait for a backup and
-/// `KILL QUERY` interrupts it, the server may roll back your changes without reporting an error.
+/// Commit your own changes before you call `run`. The commit at the beginning of `run` may have to wait for a backup.
+/// If `KILL QUERY` interrupts the waiting commit, the server may roll back your changes without reporting an error.
 ///
 /// If the closure begins a transaction through Diesel and leaves it open, the transaction is rolled back and the run
 /// returns [`TransactionLeftOpen`](NamedLockError::TransactionLeftOpen). Inside Diesel's test transaction, a job
@@ -202,8 +202,8 @@ impl SingletonJob {
     /// Shifts the start of each [period](Self::once_per). For example, an offset of 2 hours makes daily periods begin
     /// at 02:00 UTC, and an offset of 4 days makes weekly periods begin on Monday instead of Thursday.
     ///
-    /// If you change the offset of an existing job, its last run counts for the new period that overlaps most with the
-    /// period that it ran for. The next run therefore moves by at most half a period.
+    /// If you change the offset of an existing job, its last run is assigned to one of the new periods: the one that
+    /// overlaps most with the run's original period. The next run therefore moves by at most half a period.
     ///
     /// Defaults to zero.
     ///
@@ -254,13 +254,13 @@ impl SingletonJob {
     /// [`Busy`](super::JobOutcome::Busy) refers to the key that you asked for.
     ///
     /// While a run records its start, it also briefly holds the job's lock, which is common to all keys. This prevents
-    /// a key from running twice when only some machines use `lock_per_key`. A machine without the option holds the
+    /// two runs for the same key when only some machines use `lock_per_key`. A machine without the option holds the
     /// job's lock for its whole run. A call waits for the job's lock for 10 seconds, or for the timeout of
     /// [`wait_for_lock`](Self::wait_for_lock) if that is longer. If the wait times out and the key still has to be run,
     /// the call returns [`JobError::OtherKeyRunning`]. For machines with an older version of this crate, see
     /// [Upgrading](crate::docs::upgrading).
     ///
-    /// If a host vanishes while it records the start of a key, no other key can start until that host's
+    /// If a host vanishes while it records the start of a run, no run for another key can start until that host's
     /// [`idle_limit`](Self::idle_limit) has expired.
     ///
     /// This option can't be combined with `at_most_every`.
@@ -269,9 +269,9 @@ impl SingletonJob {
         self
     }
 
-    /// Gives the job separate locks in each database, just as each database has a separate ledger. A job of the same
-    /// name in another database on the server, such as your staging database, then no longer makes this job
-    /// [`Busy`](super::JobOutcome::Busy).
+    /// Gives the job separate locks in each database, just as each database has a separate ledger. Another database on
+    /// the server, such as your staging database, may have a job of the same name. With this option, that job no longer
+    /// makes this job [`Busy`](super::JobOutcome::Busy).
     ///
     /// By default, the lock has the job's name and belongs to the whole server.
     ///
@@ -304,8 +304,8 @@ impl SingletonJob {
     /// Defaults to the session's `wait_timeout`, usually 8 hours.
     ///
     /// **A closure that leaves its connection idle for longer than `limit` also loses the lock**, unless you use
-    /// [`run_kept_alive`](Self::run_kept_alive). As for [`NamedLock::idle_limit`], `limit` must be from 1 second to 365
-    /// days.
+    /// [`run_kept_alive`](Self::run_kept_alive). As with [`NamedLock::idle_limit`], `limit` must be from 1 second to
+    /// 365 days.
     pub fn idle_limit(mut self, limit: Duration) -> Self {
         self.lock = self.lock.idle_limit(limit);
         self
@@ -331,9 +331,9 @@ impl SingletonJob {
     ///
     /// Defaults to no limit.
     ///
-    /// The count starts again with each new period. For a job with an interval, the count starts again once the
-    /// interval has passed since the last allowed attempt. A key that has used all of its attempts stays given up until
-    /// you call [`make_due`](Self::make_due).
+    /// The count starts again with each new period. For a job with an interval, the count starts again one interval
+    /// after the last allowed attempt. A key that has used all of its attempts stays given up until you call
+    /// [`make_due`](Self::make_due).
     pub fn max_attempts(mut self, attempts: u32) -> Self {
         self.policy.max_attempts = Some(attempts);
         self
@@ -351,7 +351,7 @@ impl SingletonJob {
     }
 
     /// Sets when the job is due again after an abandoned run, which is a run that never ended because its process or
-    /// its session was killed. `time` counts from the start of the abandoned run. It never postpones the next
+    /// its session was killed. `time` counts from the start of the abandoned run. This option never postpones the next
     /// [period](Self::once_per).
     ///
     /// Defaults to zero, so the job is immediately due again.
@@ -364,7 +364,7 @@ impl SingletonJob {
     }
 
     /// Makes a failed run count like a successful one. After a failure, the job is not due until its period or interval
-    /// is over, and it is never due again for the same key.
+    /// is over, and a key whose run has failed is never due again.
     ///
     /// By default, the job is immediately due again after a failure, and runs the next time that a machine calls it.
     pub fn no_retry_after_failure(mut self) -> Self {

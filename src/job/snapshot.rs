@@ -5,7 +5,7 @@
 //! where 0.2.0 looks for it. The other is the *period row*, which has a reserved key, so older versions treat it as an
 //! unrelated key and leave it alone.
 //!
-//! If a job has periods, the current version does not write the runs of its keys to the job row, unless they use
+//! If a job has periods, the current version does not write the runs of its keys to the job row, unless those runs use
 //! `at_most_every`.
 
 use super::row::{Reader, Row};
@@ -55,11 +55,11 @@ impl Snapshot {
         self.period.is_some() || self.job.as_ref().and_then(Row::flags).is_some_and(|flags| flags.is_for_period)
     }
 
-    /// Returns the row with the last run that counts for a period. That is the period row if only keys have run since
-    /// it was written, and otherwise the job row.
+    /// Returns the row with the last run that counts for a period. The result is the period row if all later runs were
+    /// for keys. Otherwise it is the job row.
     ///
-    /// If version 0.2.0 has run a period and then a key, the key has overwritten the only record of that period. The
-    /// key's run then counts for the period, as it does in 0.2.0.
+    /// If version 0.2.0 has run a period and then a key, the key's run has overwritten the only record of that period.
+    /// The key's run then counts for the period, as it does in 0.2.0.
     pub(super) fn last_period(&self) -> Option<&Row> {
         let job = self.job.as_ref()?;
         let runs_since = job.runs.saturating_sub(self.period.as_ref().map_or(0, |row| row.runs));
@@ -76,7 +76,8 @@ impl Snapshot {
     }
 
     /// Returns the lock that the unfinished run in `row` acquired. The period row uses its `key_lock` column for the
-    /// schedule, so the lock of a period is taken from the job row, if that row shows the same run.
+    /// schedule, so the lock for the run of a period is read from the job row, provided that both rows show the same
+    /// run.
     pub(super) fn lock_of(&self, row: &Row, job: &LockName) -> LockName {
         let job_row = self.job.as_ref().filter(|job| row.is_period_row() && job.is_same_run(row));
         job_row.unwrap_or(row).lock().unwrap_or_else(|| job.clone())

@@ -1,6 +1,6 @@
 //! The SQL statements for the ledger, which is the table `named_lock_ledger` that this crate's migrations create.
 //!
-//! Each run is written to one or two rows: the job row, whose key is empty, and the row of the run's key or period. All
+//! Each run is written to one or two rows: the job row (whose key is empty) and the row of the run's key or period. All
 //! times are in UTC, regardless of the session's time zone.
 //!
 //! Text is sent and received as UTF-8 bytes, because the server would interpret a string in the session's character set
@@ -143,8 +143,8 @@ pub(super) struct Start {
 /// The values that the start of a run writes to one row.
 ///
 /// The counters are absolute values rather than increments, so that the statement can be retried safely. If `succeeded`
-/// or `failures` is `None`, the column keeps its stored value, because another key that is just ending may be updating
-/// it.
+/// or `failures` is `None`, the column keeps its stored value, because the run of another key may be ending and
+/// updating that column at the same time.
 #[derive(Clone)]
 pub(super) struct Values {
     pub(super) runs: u64,
@@ -192,9 +192,9 @@ fn is_key() -> Fragment {
     sql("job_key NOT IN (x'', ?)", [bytes(PERIOD_KEY)])
 }
 
-/// Builds the expression for [`Row::old_key_runs`]. Evaluating it reads all keys of a job, but the server does that
-/// only if the job has periods and its job row has no flags, as is the case after an older version of this crate has
-/// run the job.
+/// Builds the expression for [`Row::old_key_runs`]. To evaluate the expression, the server has to read all keys of a
+/// job. It does so only if the job has periods and the job row has no flags. The flags are missing after an older
+/// version of this crate has run the job.
 fn old_key_runs(has_periods: bool) -> Fragment {
     let others = || raw("FROM named_lock_ledger AS other WHERE job = named_lock_ledger.job");
     let period_start = || sql("(SELECT started_at ? AND job_key = ?)", [others(), bytes(PERIOD_KEY)]);
@@ -209,8 +209,9 @@ fn old_key_runs(has_periods: bool) -> Fragment {
     )
 }
 
-/// Queries whether the run in the job row `row` had no key, which is assumed if no key row shows the same run. To keep
-/// the start of a run fast, the query reads at most 1,000 keys, and returns false for a job with that many.
+/// Queries whether the run in the job row `row` had no key. If no key row shows the same run, we assume that the run
+/// had no key. To keep the start of a run fast, the query reads at most 1,000 keys. It returns false for a job with
+/// 1,000 keys or more.
 pub(super) fn has_no_key(row: &Row) -> Fragment<Bool> {
     let select = "SELECT COUNT(*) < 1000 AND MAX(started_at = ? AND connection_id = ?) IS NOT TRUE \
          FROM (SELECT started_at, connection_id FROM named_lock_ledger WHERE job = ? AND ? LIMIT 1000) AS some_keys LIMIT 1";
@@ -299,9 +300,9 @@ pub(super) fn end(rows: Rows<'_>, error: Option<&str>, is_upgraded: bool) -> Fra
     )
 }
 
-/// Records in the job row the result of a key that ran under the lock `key_lock`. The statement always updates the
-/// job's last success or failure count. It marks the run in the job row as ended only if no other key has started
-/// since.
+/// Copies the result of a key's run to the job row. `key_lock` is the lock that the run held. The statement always
+/// updates the job's last success or failure count. It marks the run in the job row as ended only if no run for another
+/// key has started in the meantime.
 pub(super) fn end_in_job_row(job: &str, key_lock: &LockName, error: Option<&str>) -> Fragment {
     let is_this_run = || sql("connection_id = CONNECTION_ID() AND key_lock = ?", [bytes(key_lock.as_str())]);
     let result = match error {
@@ -328,15 +329,15 @@ pub(super) fn make_due(rows: Rows<'_>) -> Fragment {
     sql("UPDATE named_lock_ledger SET waived_run = runs WHERE ?", [rows.filter()])
 }
 
-/// Reads up to 500 keys after `after_key` whose last run is older than `before`, and whether each run has ended. The
-/// query does not lock the rows.
+/// Reads up to 500 keys whose last run is older than `before`, starting after `after_key`. For each key, the query also
+/// returns whether its last run has ended. The query does not lock the rows.
 pub(super) fn old_keys(job: &str, before: SystemTime, after_key: Option<&[u8]>) -> Fragment<(Binary, Bool)> {
     let select = "SELECT job_key, ended_at IS NOT NULL FROM named_lock_ledger WHERE ? AND job_key > ? ORDER BY job_key LIMIT 500";
     sql(select, [is_old(job, before), after_key.map_or(raw("x''"), bytes)]).returning()
 }
 
-/// Deletes the rows of `keys`. The statement checks their age again, because a key may have been started since it was
-/// read. It forces the primary index, because a table scan would lock the rows of other jobs.
+/// Deletes the rows of `keys`. The statement checks their age again, because a new run may have started since the keys
+/// were read. The statement also forces the primary index, because a table scan would lock the rows of other jobs.
 pub(super) fn remove_keys(job: &str, before: SystemTime, keys: &[Vec<u8>]) -> Fragment {
     sql(
         "DELETE named_lock_ledger FROM named_lock_ledger FORCE INDEX (PRIMARY) WHERE ? AND job_key IN (?)",

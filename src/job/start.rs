@@ -24,11 +24,11 @@ use crate::{
 /// limit, so the server does not close the waiting session.
 const MAX_PAUSE: Duration = Duration::from_millis(250);
 
-/// If an older version of this crate recorded a run without a key, we assume for this long that the run was for a
-/// period.
+/// The age up to which a run without a key counts as the run of a period, if an older version of this crate recorded
+/// the run.
 ///
-/// Such a run appears in the job row but in no key row. The run of a key that has since been removed looks the same, so
-/// the ledger can't tell the two cases apart.
+/// This is only an assumption. A run without a key appears in the job row but in no key row. The run of a key that has
+/// since been removed looks the same, so the ledger can't tell the two cases apart.
 const MAX_AGE_OF_OLD_PERIOD: Duration = Duration::from_secs(32 * 86_400);
 
 /// A run whose start has been recorded in the ledger.
@@ -61,8 +61,9 @@ impl SingletonJob {
         let is_upgraded = snapshot.rows().all(Row::is_upgraded);
         let mut start = Start { at, host: ledger::host(), is_upgraded, values };
         while let Err(failed) = ledger::write::<D, C>(conn, &sql::start(rows, &start), snapshot.autocommits()).await {
-            // If the job had no row yet, we assumed that the ledger is upgraded. An unknown column shows that it is
-            // not. Retry with only the old columns, unless one of the job's options needs the new ones.
+            // If the job had no row yet, we assumed that the ledger is upgraded. An "unknown column" error shows that
+            // the assumption was wrong. Retry with only the old columns, unless one of the job's options needs the new
+            // ones.
             if failed.number != Some(UNKNOWN_COLUMN) || !start.is_upgraded || self.needs_upgrade() {
                 return Err(self.write_error(failed).into());
             }
@@ -131,7 +132,7 @@ impl SingletonJob {
     }
 
     /// Returns whether the ledger shows that the job has run with periods, in any version of this crate. If so, the run
-    /// of a key must not overwrite the job row, unless it has an interval.
+    /// of a key must not overwrite the job row, unless that run uses `at_most_every`.
     async fn has_periods<D: Driver<C>, C>(&self, conn: &mut C, snapshot: &Snapshot) -> Result<bool, JobError> {
         let is_recent = |row: &Row| row.reader.now.0 < row.started.0 + MAX_AGE_OF_OLD_PERIOD;
         match &snapshot.job {
@@ -145,8 +146,9 @@ impl SingletonJob {
 
     /// Returns the values that the start of a run writes: first for the job row, then for the key row or period row.
     fn start_values(&self, snapshot: &Snapshot, is_in_job_row: bool) -> [Values; 2] {
-        // Normally, `key_lock` is stored only if the lock differs from the job's name. But a key that skips the job row
-        // always stores its lock, because version 0.2.0 would otherwise consider the run abandoned.
+        // Normally, `key_lock` is stored only if the lock differs from the job's name. But a key's run that is not
+        // written to the job row always stores its lock, because version 0.2.0 would otherwise consider the run
+        // abandoned.
         let lock = Some(self.lock_name()).filter(|lock| lock != self.name() || !is_in_job_row);
         let next_run = |row: Option<&Row>| row.map_or(1, |row| row.runs.saturating_add(1));
         let values_after = |row: Option<&Row>, can_give_up: bool| {
@@ -189,8 +191,8 @@ impl SingletonJob {
 
     /// Returns the number of abandoned runs that this start adds to the failures in `row`.
     ///
-    /// An unfinished run in the job row may belong to another key that is still running under its key lock. Such a run
-    /// is not counted here. It counts as abandoned only when its own key is started again.
+    /// An unfinished run in the job row may belong to another key, and may still be in progress under that key's lock.
+    /// Such a run is not counted here. It counts as abandoned only when the next run for the same key starts.
     fn count_abandoned(&self, snapshot: &Snapshot, row: &Row) -> u64 {
         let has_key_lock = |row: &Row| row.lock().is_some_and(|lock| lock != self.job_lock());
         u64::from(!row.has_ended() && !has_key_lock(row)) + u64::from(snapshot.key.as_ref().is_some_and(has_key_lock))

@@ -70,8 +70,8 @@ fn newest_applied<DB: NamedLockBackend>(
     let mut all = source.migrations().map_err(MigrationError::unplanned)?;
     let mut applied = recorded.iter().map(Version::as_owned).collect::<Vec<_>>();
     for version in recorded {
-        // The first version of this crate recorded its migrations under different version strings. Translate such a
-        // string into the current one. Skip this if `source` has the old string, as it does in an application that
+        // The first version of this crate recorded its migrations under different version strings. Translate each old
+        // string into the current one, unless `source` has the old string. That is the case in an application that
         // copied the old migration folders.
         let is_known = all.iter().any(|migration| migration.name().version() == version);
         if let Some(current) = versions::renamed(&version).filter(|_| !is_known) {

@@ -28,8 +28,8 @@ impl<C: AnyConnection + MigrationHarness<C::Backend>> Committing<'_, C> {
     /// Commits the record that `version` was applied or reverted, and retries if the commit fails.
     ///
     /// On MariaDB, killing a commit that waits for a backup rolls the transaction back, so the retry succeeds with
-    /// nothing to commit. After a retry, this therefore checks Diesel's table, and returns the first error if the
-    /// change is missing.
+    /// nothing to commit. After a retry, this method therefore checks Diesel's table, and returns the first error if
+    /// the change is missing.
     fn commit(&mut self, version: &MigrationVersion<'_>, applied: bool) -> Result<()> {
         let Err(first) = ready(commit::<Blocking, C>(self.conn)) else { return Ok(()) };
         cache::clear(self.conn);
@@ -39,16 +39,17 @@ impl<C: AnyConnection + MigrationHarness<C::Backend>> Committing<'_, C> {
 
     /// Runs `step`, and retries it after an error if the server is a Galera node. `step` must be safe to repeat.
     ///
-    /// The lock covers only one node, so another node may migrate at the same time. Its DDL can then abort our
-    /// transaction.
+    /// The lock covers only one node, so another node may migrate at the same time. The other node's DDL can then abort
+    /// our transaction.
     fn retry_on_galera<T>(&mut self, mut step: impl FnMut(&mut Self) -> Result<T>) -> Result<T> {
         let mut pauses = pauses();
         loop {
             let outcome = step(self);
             let Some(pause) = pauses.next().filter(|_| outcome.is_err() && self.is_galera) else { return outcome };
             cache::clear(self.conn);
-            // The abort may have been reported to Diesel's `ROLLBACK`, which Diesel does not retry, or to its `COMMIT`,
-            // after which only Diesel 2.3.14 and newer roll back. So roll back here before the next attempt.
+            // The server may have reported the abort in its response to Diesel's `ROLLBACK` or `COMMIT`. Diesel does
+            // not retry a failed `ROLLBACK`, and only Diesel 2.3.14 and newer roll back after a failed `COMMIT`. So
+            // roll back here before the next attempt.
             if !status::is_in_test_transaction(self.conn) && ready(roll_back::<Blocking, C>(self.conn)).is_ok() {
                 status::set_no_transaction(self.conn);
             }

@@ -28,7 +28,7 @@ use crate::error::NamedLockError;
 #[non_exhaustive]
 pub enum MigrationError {
     /// The lock was not acquired. No migration has run, and nothing is held. If you call the free functions inside your
-    /// own section, this can also mean that the lock was lost, so check the variant of the [`NamedLockError`].
+    /// own section, this error can also mean that the lock was lost, so check the variant of the [`NamedLockError`].
     #[error(transparent)]
     Lock(#[from] NamedLockError),
 
@@ -91,8 +91,8 @@ impl MigrationError {
         Self::Unplanned { source: source.into() }
     }
 
-    /// Adds the likely reason for a lost connection to the message of the cause. The cause keeps its type, because
-    /// programs may downcast it.
+    /// Extends the message of the source error with the likely reason why the connection was lost. The source error
+    /// keeps its type, because programs may downcast it.
     pub(super) fn mention_idle_limit(&mut self) {
         if let Self::Failed { source, .. } = self
             && let Some(DatabaseError(_, cause)) = source.downcast_mut()

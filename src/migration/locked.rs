@@ -39,7 +39,7 @@ pub(super) fn is_up_to_date<C: AnyConnection>(conn: &mut C, source: &impl Migrat
         return false;
     };
     // Without autocommit, the query has begun a transaction, which could block a process that is migrating. So commit
-    // it.
+    // the transaction.
     ready(commit_with_retry::<Blocking, C>(conn)).is_ok()
         && wanted.iter().all(|migration| applied.contains(&migration.name().version()))
 }
@@ -70,8 +70,8 @@ where
         outcome
     };
     let section = acquire(&mut **conn, &lock, timeout).map(|active| active.run(migrate));
-    // Disarm the guard, since nothing has panicked here. It would still fire if this call runs in a destructor during
-    // another panic.
+    // Disarm the guard, since nothing has panicked here. If this call runs in a destructor during another panic, an
+    // armed guard would kill the session.
     let conn = ScopeGuard::into_inner(conn);
     if is_dirty {
         kill_silently(conn);

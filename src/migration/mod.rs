@@ -53,8 +53,8 @@
 //!
 //! A session keeps what a migration has set in it, such as `foreign_key_checks = 0`, and the next user of a pooled
 //! connection would inherit that setting. So after a success, [`MigrationExt`] unlocks tables, and restores the
-//! session's system variables and current database. The connection stays usable. As with Diesel alone, user variables,
-//! temporary tables, roles and named locks stay, so a migration must clean those up itself.
+//! session's system variables and current database. The connection stays usable. User variables, temporary tables,
+//! roles and named locks stay in the session, as they do with Diesel alone. A migration must clean those up itself.
 //!
 //! If a migration fails or panics, `MigrationExt` kills the session. A pool replaces the connection, but you must
 //! reconnect if the connection does not come from a pool. If the call is inside another section, that section loses its
@@ -104,10 +104,10 @@
 //!
 //! # Batches, and `KILL QUERY`
 //!
-//! Diesel sends a file of SQL as one batch. If `KILL QUERY` interrupts it between two of its statements, the server
-//! drops the rest silently. Then the client waits for the next response, and the server for the next statement. The
-//! lock stays held until one side times out, by default after 8 hours (`wait_timeout`). Any `batch_execute` of several
-//! statements has this fault, on MariaDB and on MySQL, with or without this crate.
+//! Diesel sends a file of SQL as one batch. If `KILL QUERY` interrupts the batch between two statements, the server
+//! silently drops the rest. Then the client waits for the next response, while the server waits for the next statement.
+//! The lock stays held until one side times out, by default after 8 hours (`wait_timeout`). Any `batch_execute` of
+//! several statements has this fault, on MariaDB and on MySQL, with or without this crate.
 //!
 //! To end such a hang, [`database_lock`] lowers the session's timeouts to [`IDLE_LIMIT`]. After that time, the server
 //! closes the connection, which fails the migration and frees the lock. A statement that runs for longer than the limit
@@ -120,10 +120,10 @@
 //!   that have already run stay in effect. [`MigrationError::Failed`] names the version, in this process and in each
 //!   later process that fails at the same migration.
 //! * **A killed process may leave a migration that is done but not recorded.** Diesel sends `up.sql` as one batch, and
-//!   the server may execute it although the client is gone: in our tests, MariaDB finished the batch and MySQL stopped
-//!   at the next statement. The session keeps the lock until it has ended, so no other process migrates in the
-//!   meantime. If the SQL can run twice (`CREATE TABLE IF NOT EXISTS`), the next process then finishes the migration
-//!   without help.
+//!   the server may execute the batch although the client is gone. In our tests, MariaDB finished the batch and MySQL
+//!   stopped at the next statement. The lock stays held until the session has ended, so no other process migrates in
+//!   the meantime. If the SQL can run twice (`CREATE TABLE IF NOT EXISTS`), the next process then finishes the
+//!   migration without help.
 //! * **Without autocommit, the free functions of this module do not commit** the record of a migration that runs
 //!   without a transaction (`run_in_transaction = false`). Commit after you call them. [`MigrationExt`] commits for
 //!   you.
@@ -193,12 +193,12 @@ use crate::{
 /// ```
 pub const MIGRATIONS: EmbeddedMigrations = embed_migrations!();
 
-/// Runs and reverts Diesel's migrations while holding the [migration lock of the current database](database_lock). It
-/// is implemented for every connection that is a [`MigrationHarness`], pooled or not.
+/// Runs and reverts Diesel's migrations while holding the [migration lock of the current database](database_lock). This
+/// trait is implemented for every connection that is a [`MigrationHarness`], pooled or not.
 ///
-/// Each method waits for the lock for at most `timeout`, and logs such a wait at `info`. The time that a migration may
-/// run is not limited. While it holds the lock, the method checks which migrations it has to run or revert. Each
-/// migration is committed when it is done, also in a session without autocommit.
+/// Each method waits for the lock for at most `timeout`, and logs a message at `info` level if it has to wait. The time
+/// that a migration may run is not limited. While it holds the lock, the method checks which migrations it has to run
+/// or revert. Each migration is committed when it is done, also in a session without autocommit.
 ///
 /// After a success, the session's settings are restored. After a failed migration, **the session is killed**.
 /// See [what a migration leaves in its session](self#what-a-migration-leaves-in-its-session).
@@ -256,7 +256,7 @@ pub trait MigrationExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> + 
     ///
     /// # Errors
     ///
-    /// Returns the errors of [`revert_last`], [`MigrationError::Lock`] and [`MigrationError::Lost`].
+    /// Returns [`MigrationError::Lock`], [`MigrationError::Lost`], or any error of [`revert_last`].
     fn revert_last_migration_locked<S>(
         &mut self,
         source: S,
@@ -285,7 +285,7 @@ pub trait MigrationExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> + 
     ///
     /// # Errors
     ///
-    /// Returns the errors of [`revert_all`], [`MigrationError::Lock`] and [`MigrationError::Lost`].
+    /// Returns [`MigrationError::Lock`], [`MigrationError::Lost`], or any error of [`revert_all`].
     fn revert_all_migrations_locked<S>(
         &mut self,
         source: S,
@@ -315,7 +315,7 @@ pub trait MigrationExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> + 
     ///
     /// # Errors
     ///
-    /// Returns the errors of [`redo_last`], [`MigrationError::Lock`] and [`MigrationError::Lost`].
+    /// Returns [`MigrationError::Lock`], [`MigrationError::Lost`], or any error of [`redo_last`].
     fn redo_last_migration_locked<S>(
         &mut self,
         source: S,
@@ -333,13 +333,13 @@ impl<DB: NamedLockBackend, C: NamedLockConnection<DB> + MigrationHarness<DB> + '
 /// The [idle limit](NamedLock::idle_limit) of [`database_lock`]: 30 seconds.
 ///
 /// If the migrating client sends nothing for this long, the server ends its session, which frees the lock. The limit
-/// applies only between statements, so a single statement may run for hours. It protects other processes from a host
-/// that vanishes, and from a [batch that `KILL QUERY` has interrupted](self#batches-and-kill-query). Give those
+/// applies only between statements, so a single statement may run for hours. The limit protects other processes from a
+/// host that vanishes, and from a [batch that `KILL QUERY` has interrupted](self#batches-and-kill-query). Give those
 /// processes a timeout well above the limit, so that they are still waiting when the lock becomes free.
 ///
-/// A healthy client also loses its lock and its connection if a migration in Rust computes for longer than the limit
-/// without sending a statement, or if the network stalls for that long. The migration may then be applied but not
-/// recorded, so that the next start runs it again.
+/// A healthy client can also lose its lock and its connection. This happens if a migration written in Rust computes for
+/// longer than the limit without sending a statement, or if the network stalls for that long. The migration may then be
+/// applied but not recorded, so that the next start runs it again.
 ///
 /// For a longer limit, begin the migration with `SET SESSION wait_timeout = 600`, or call [`run_pending`] under a lock
 /// with that limit. In either case, also raise the timeout for acquiring the lock well above the new limit:
@@ -384,8 +384,8 @@ pub const IDLE_LIMIT: Duration = Duration::from_secs(30);
 /// # Errors
 ///
 /// Returns [`MigrationError::NoDatabase`] if no database is selected, or [`MigrationError::Unplanned`] if the server
-/// does not respond. On a connection whose session this crate has killed, as after a failed migration, it returns
-/// [`NamedLockError::Broken`].
+/// does not respond. This crate may have killed the connection's session, for example after a failed migration. In that
+/// case, this function returns [`NamedLockError::Broken`].
 pub fn database_lock<C: AnyConnection>(conn: &mut C) -> Result<NamedLock, MigrationError> {
     const PREFIX: &str = "diesel-migrations";
     let database = match ready(current_database::<Blocking, C>(conn)) {

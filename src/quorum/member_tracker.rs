@@ -359,8 +359,8 @@ mod tests {
         assert_eq!(members.current(), nodes([0, 2]));
     }
 
-    /// If a new session could replace a member after the section, its release would count as a confirmation, although
-    /// that session did not hold the lock during the section.
+    /// A new session must not replace a member after the section. Otherwise, when the new session released the lock, we
+    /// would count that release as a confirmation. But the new session did not hold the lock during the section.
     #[test]
     fn members_do_not_change_after_the_section_has_ended() {
         let members = three_members(FOREVER);

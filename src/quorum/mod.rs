@@ -91,11 +91,12 @@
 // section.
 //
 // If a node grants the lock in the middle of a section, the grant alone is not sufficient, because another client may
-// have held a majority before it. The node is therefore only a candidate. It becomes a member only after enough members
-// have confirmed their locks in queries that were sent after the grant. Those members still held the lock at the moment
-// of the grant, so the section had a majority up to that moment. By induction, this is also true if some of those
-// members were once candidates themselves. The section also had a majority for the remaining time, because the members
-// that confirm the release have all held the lock since the last of them acquired it.
+// have held a majority before the grant. The node is therefore only a candidate. A candidate becomes a member only
+// after enough members have confirmed their locks in queries that were sent after the grant. Those members still held
+// the lock at the moment of the grant, so the section had a majority up to that moment. Some of those members may once
+// have been candidates themselves. By induction, the section had a majority up to the grant in that case too. For the
+// rest of the section, consider the members that confirm the release, and take the latest of their grants. All of these
+// members held the lock from that grant until the release, so the section also had a majority during that time.
 //
 // Mutual exclusion does not depend on any time limit, because a timeout can only remove a node from the count, and can
 // never add a node. Note that the guarantee does not cover a section that returns `Lost`, whose closure may still be

@@ -152,8 +152,8 @@ impl Protocol {
         self.pending
     }
 
-    /// Moves a release forward without waiting for slow nodes, if their confirmations are not needed. Returns `None` if
-    /// the caller must keep waiting.
+    /// While the lock is being released, stops waiting for slow nodes if their confirmations are not needed. Returns
+    /// the next step, or `None` if the caller must keep waiting.
     ///
     /// The lock on the lowest node is normally released last. If that node's confirmation would complete a majority, it
     /// is released without waiting for the other nodes. Once a majority has confirmed, the whole release ends early. A

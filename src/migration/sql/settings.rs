@@ -55,7 +55,8 @@ impl Settings {
         self.variables.get("wsrep_on").is_some_and(|value| value == "ON")
     }
 
-    /// Unlocks tables, and restores the current database and each variable that has changed since `self` was read.
+    /// Unlocks tables and restores the current database. Also restores each variable that has changed since `self` was
+    /// read.
     pub(crate) async fn restore<D: Driver<C>, C>(&self, conn: &mut C) -> QueryResult<()> {
         batch_with_retry::<D, C>(conn, "UNLOCK TABLES").await?;
         // Restore `sql_select_limit` first, because it also limits the rows of `SHOW SESSION VARIABLES`.
