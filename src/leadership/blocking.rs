@@ -107,9 +107,9 @@ impl<C: AnyConnection + Send + 'static> LeaderElection<C> {
     /// new leader starts.
     ///
     /// This option delays every election by the idle limit, even after the old leader has resigned. The delay comes on
-    /// top of the campaign's timeout. For the delay to be long enough, no other candidate may have a longer idle limit
-    /// than this candidate. The option does not help if an old primary stays writable, or if the old leader was
-    /// paused after its last call to `is_leader`.
+    /// top of the campaign's timeout. The delay is long enough only if no other candidate has a longer idle limit than
+    /// this candidate. The option does not help if an old primary stays writable, or if the old leader was paused after
+    /// its last call to `is_leader`.
     ///
     /// Off by default.
     ///
@@ -153,8 +153,8 @@ impl<C: AnyConnection + Send + 'static> LeaderElection<C> {
         self.election.name()
     }
 
-    /// Waits up to `timeout` to become the leader, plus the time that connecting takes. [`Duration::MAX`] waits
-    /// forever, and zero makes a single attempt.
+    /// Waits up to `timeout` to become the leader. The time for connecting comes on top of `timeout`. Pass
+    /// [`Duration::MAX`] to wait forever, or zero to make a single attempt.
     ///
     /// **`timeout` does not limit the time for connecting.** The campaign stops waiting for a connection after 35
     /// seconds. If `connect` uses a pool, the pool's own timeout also applies. If the server does not respond to a
@@ -163,14 +163,14 @@ impl<C: AnyConnection + Send + 'static> LeaderElection<C> {
     /// the operating system ends the blocked call.
     ///
     /// The candidate waits in the server's queue for the lock, and rejoins that queue once per
-    /// [`idle_limit`](Self::idle_limit). After a transient error, it logs the error at `warn` and retries on a new
-    /// connection. So a campaign continues while the server is down. If you need to be able to stop campaigning, call
-    /// this method in a loop with a timeout of a few seconds.
+    /// [`idle_limit`](Self::idle_limit). After a transient error, the candidate logs the error at `warn` and retries on
+    /// a new connection. So a campaign continues while the server is down. If you need to be able to stop campaigning,
+    /// call this method in a loop with a timeout of a few seconds.
     ///
     /// # Errors
     ///
     /// Returns the last error if the timeout expires. If [`is_timeout`](CampaignError::is_timeout) is `true` for that
-    /// error, another candidate is the leader. An error that retrying can't fix is returned at once, such as
+    /// error, another candidate is the leader. Returns at once if the error is one that retrying can't fix, such as
     /// [`InvalidIdleLimit`](NamedLockError::InvalidIdleLimit) or [`OpenTransaction`](NamedLockError::OpenTransaction).
     pub fn campaign(&self, timeout: Duration) -> Result<Leadership<C>, CampaignError> {
         ready(self.election.campaign(self, timeout))
@@ -298,13 +298,13 @@ impl<C> fmt::Debug for LeaderElection<C> {
 /// The leadership of this process, which lasts until the lock is lost, the leader [resigns](Self::resign), or this
 /// value is dropped.
 ///
-/// Returned by [`LeaderElection::campaign`](super::LeaderElection::campaign). Any thread can call its methods. Only
-/// [`resign`](Self::resign) does I/O.
+/// Returned by [`LeaderElection::campaign`](super::LeaderElection::campaign). Any thread can call the methods of a
+/// `Leadership`. Only [`resign`](Self::resign) does I/O.
 ///
 /// # When it is dropped
 ///
-/// Dropping a `Leadership` resigns it. If the lock was already lost, a message at `warn` reports how long the leader
-/// kept running after the loss was noticed.
+/// Dropping a `Leadership` resigns it. If the lock was already lost, a log message at the level `warn` reports how long
+/// the leader kept running after the loss was noticed.
 #[must_use = "it is resigned when it is dropped"]
 pub struct Leadership<C: AnyConnection> {
     /// The guard that holds the lock. `None` once the leader has resigned.
@@ -326,8 +326,8 @@ impl<C: AnyConnection> Leadership<C> {
         Self { watched: Some(watched), requests, term }
     }
 
-    /// Returns whether this process is the leader. It is the leader as long as it has not been asked to step down and
-    /// the lock is not known to be lost. Once this method has returned `false`, it always returns `false`.
+    /// Returns whether this process is the leader. The process is the leader as long as it has not been asked to step
+    /// down and the lock is not known to be lost. Once this method has returned `false`, it always returns `false`.
     ///
     /// A result of `true` is based on the last ping, so it may be out of date. The result is never `true` once the
     /// session has been silent for the [idle limit](super::LeaderElection::idle_limit), because the server may then

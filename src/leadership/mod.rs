@@ -35,26 +35,26 @@
 //! # What it does not promise
 //!
 //! * **A leader may lose the lock right after `is_leader` returned `true`.** If your code is paused after it called
-//!   [`is_leader`](Leadership::is_leader), it later continues as if it were still the leader. If the old leader's
-//!   session was killed, or its server restarted or became read-only, its `is_leader` can also stay `true` for a while
-//!   after a new leader was elected. To prevent that overlap, make candidates [wait for the old
-//!   leader](LeaderElection::wait_for_old_leader). If two leaders must never both write, have each write check [the
-//!   term](Leadership::term).
+//!   [`is_leader`](Leadership::is_leader), your code later continues as if it were still the leader. The old leader's
+//!   `is_leader` can also stay `true` for a while after a new leader was elected. This can happen if the old leader's
+//!   session was killed, or if its server restarted or became read-only. To prevent that overlap, make candidates [wait
+//!   for the old leader](LeaderElection::wait_for_old_leader). If two leaders must never both write, have each write
+//!   check [the term](Leadership::term).
 //! * **The lock belongs to one server.** If candidates are connected to different servers, each server has its own
 //!   leader. After a failover, a candidate on the new server becomes the leader. But if the old server keeps running
 //!   and stays writable, the old leader's session survives, and **the old leader keeps leading until its connection is
-//!   closed**. So either your failover must make the old server read-only or close its connections, or writers must
-//!   check [the term](Leadership::term). A [`Quorum`](crate::quorum::Quorum) has a single leader regardless of
-//!   failovers.
-//! * If the leader's whole machine is suspended, the leader notices a lost lock only at the first ping after it
-//!   resumes. It can't tell from the elapsed time, because on Linux the clock behind [`Instant`](std::time::Instant)
-//!   stops while a machine is suspended.
+//!   closed**. So your failover must make the old server read-only or close that server's connections. If your failover
+//!   does neither, writers must check [the term](Leadership::term). A [`Quorum`](crate::quorum::Quorum) has a single
+//!   leader regardless of failovers.
+//! * If the leader's whole machine is suspended, the leader notices a lost lock only at the first ping after the
+//!   machine resumes. The leader can't detect the loss from the elapsed time, because on Linux the clock behind
+//!   [`Instant`](std::time::Instant) stops while a machine is suspended.
 
 // For maintainers: `protocol.rs` implements the campaign once. Each attempt connects, checks whether the server is
 // writable, acquires the lock as a guard, issues a fencing token if the database has the table for tokens, and starts
 // the pings. `blocking.rs` and `nonblocking.rs` have the public types, and implement the trait `Candidate` for the
 // steps that differ between them. A `Leadership` is the pinged guard together with a flag that `StepDown` sets
-// (`step_down.rs`). A *term* is the period for which one leader leads, and is numbered by its fencing token.
+// (`step_down.rs`). A *term* is the period for which one leader leads. The fencing token is the term's number.
 
 #[cfg(feature = "blocking")]
 mod blocking;

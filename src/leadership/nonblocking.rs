@@ -104,8 +104,8 @@ impl<C: AnyOwnedConnection> LeaderElection<C> {
         self.election.name()
     }
 
-    /// Waits up to `timeout` to become the leader, plus the time that connecting takes. [`Duration::MAX`] waits
-    /// forever, and zero makes a single attempt. The future may be dropped at any moment.
+    /// Waits up to `timeout` to become the leader. The time for connecting comes on top of `timeout`. Pass
+    /// [`Duration::MAX`] to wait forever, or zero to make a single attempt. The future may be dropped at any moment.
     ///
     /// **`timeout` does not limit the time for connecting.** The campaign stops waiting for a connection after 35
     /// seconds. If `connect` uses a pool, the pool's own timeout also applies. If the server does not respond to a
@@ -113,13 +113,13 @@ impl<C: AnyOwnedConnection> LeaderElection<C> {
     /// dedicated pool or dedicated connections.
     ///
     /// The candidate waits in the server's queue for the lock, and rejoins that queue once per
-    /// [`idle_limit`](Self::idle_limit). After a transient error, it logs the error at `warn` and retries on a new
-    /// connection.
+    /// [`idle_limit`](Self::idle_limit). After a transient error, the candidate logs the error at `warn` and retries on
+    /// a new connection.
     ///
     /// # Errors
     ///
     /// Returns the last error if the timeout expires. If [`is_timeout`](CampaignError::is_timeout) is `true` for that
-    /// error, another candidate is the leader. An error that retrying can't fix is returned at once, such as
+    /// error, another candidate is the leader. Returns at once if the error is one that retrying can't fix, such as
     /// [`InvalidIdleLimit`](NamedLockError::InvalidIdleLimit).
     pub async fn campaign(&self, timeout: Duration) -> Result<Leadership<C>, CampaignError> {
         self.election.campaign(self, timeout).await
@@ -225,8 +225,8 @@ pub struct Leadership<C: AnyOwnedConnection> {
 }
 
 impl<C: AnyOwnedConnection> Leadership<C> {
-    /// Returns whether this process is the leader. It is the leader as long as it has not been asked to step down and
-    /// the lock is not known to be lost. Once this method has returned `false`, it always returns `false`.
+    /// Returns whether this process is the leader. The process is the leader as long as it has not been asked to step
+    /// down and the lock is not known to be lost. Once this method has returned `false`, it always returns `false`.
     ///
     /// A result of `true` is based on the last ping, so it may be out of date. The result is never `true` once the
     /// session has been silent for the [idle limit](LeaderElection::idle_limit), because the server may then give the

@@ -77,8 +77,8 @@ pub(super) struct Election {
     pub(super) idle_limit: Duration,
     pub(super) longest_pause: Duration,
     pub(super) waits_for_old_leader: bool,
-    /// Whether the candidate refuses read-only servers. This is set by `require_writable`, and also as soon as the
-    /// candidate has seen a writable server.
+    /// Whether the candidate refuses read-only servers. `require_writable` sets this flag. The flag is also set as
+    /// soon as the candidate has seen a writable server.
     needs_writable: Arc<AtomicBool>,
 }
 
@@ -160,7 +160,7 @@ impl Election {
     }
 
     /// Returns whether the server accepts writes. A read-only server is an error if the candidate needs a writable one.
-    /// `was_checked` says whether this connection has passed the check before, which allows a cheaper query.
+    /// `was_checked` says whether this connection has passed the check before. If it has, a cheaper query is enough.
     ///
     /// After an error, this method kills the session, so that a pool of any kind has to open a new connection.
     pub(super) async fn check_primary<D: Driver<C>, C>(

@@ -29,7 +29,7 @@ pub(crate) struct Requests {
     pub(crate) notice: tokio::sync::Notify,
 }
 
-/// Logs a warning with how long a leader kept running after the loss of its lock was noticed. Does nothing if
+/// Logs a warning that says how long a leader kept running after the loss of its lock was noticed. Does nothing if
 /// `lost_for` is `None`, which means that the lock was not lost.
 pub(crate) fn warn_if_continued_after_loss(name: &LockName, connection: ConnectionId, lost_for: Option<Duration>) {
     if let Some(lost_for) = lost_for {

@@ -20,8 +20,8 @@ use crate::{
 /// **This function is dangerous, and is meant for operators.** If you can, stop the holder's program first.
 ///
 /// The holder's program is not notified. The server rolls back the session's open transaction and frees all of its
-/// named locks. The next waiter gets the lock immediately, while the killed holder's closure may still be running. That
-/// program notices the loss only when its next statement fails, or when its section ends with
+/// named locks. The next waiter gets the lock immediately, while the killed holder's closure may still be running. The
+/// killed holder's program notices the loss only when its next statement fails, or when its section ends with
 /// [`NamedLockError::Lost`](crate::NamedLockError::Lost).
 ///
 /// This function looks up the holder, and sends `KILL` until that session no longer holds the lock. Before each `KILL`,
@@ -33,9 +33,9 @@ use crate::{
 /// You can't break permits or a shared lock by the name that you created them with, because their locks on the server
 /// have different names. Use [`named_locks`](super::named_locks) to find those names.
 ///
-/// The session may release the lock between the last check and the `KILL`. It is then killed anyway, whatever it is
-/// doing at that moment. The `KILL` can't hit a different session, because a running server does not reuse connection
-/// ids.
+/// The session may release the lock between the last check and the `KILL`. The session is then killed anyway, whatever
+/// it is doing at that moment. The `KILL` can't hit a different session, because a running server does not reuse
+/// connection ids.
 ///
 /// ```no_run
 /// # use diesel::MysqlConnection;
@@ -227,8 +227,8 @@ impl LockName {
     /// The result may already be outdated when you get it. To acquire the lock if it is free, use
     /// [`try_with_named_lock`](crate::NamedLockExt::try_with_named_lock).
     ///
-    /// Permits and shared locks with the same name use different locks on the server, so this method doesn't see them.
-    /// Use [`NamedLock::holders`](crate::NamedLock::holders) to query them.
+    /// Permits and shared locks with the same name use different locks on the server, so this method doesn't see those
+    /// locks. Use [`NamedLock::holders`](crate::NamedLock::holders) to query permits and shared locks.
     ///
     /// ```no_run
     /// # use diesel::{MysqlConnection, prelude::*};

@@ -12,8 +12,8 @@ use crate::{
     session::SessionInfo,
 };
 
-/// A list of a server's named locks in which the locks that make up each [`Permits`](crate::permits::Permits) or
-/// [`SharedLock`] are combined into one entry. [`NamedLocks::grouped`] returns this type.
+/// A grouped list of a server's named locks. Each [`Permits`](crate::permits::Permits) or [`SharedLock`] appears as one
+/// entry, which combines the named locks that it consists of. [`NamedLocks::grouped`] returns this type.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct GroupedLocks {
@@ -21,7 +21,7 @@ pub struct GroupedLocks {
     pub locks: Vec<LockState>,
     /// The permits and shared locks, sorted by name.
     pub families: Vec<LockFamily>,
-    /// The waiting sessions for which the server does not report which lock they are waiting for. A session that is
+    /// The sessions that are waiting for a lock that the server does not identify. A session that is
     /// [first in line](LockFamily::first_in_line) for permits or a shared lock is not included.
     pub unassigned_waiters: Vec<SessionInfo>,
 }
@@ -38,8 +38,9 @@ pub struct LockFamily {
     /// The sessions that hold permits or the shared lock, sorted by the lowest of their
     /// [`numbers`](FamilyHolder::numbers).
     pub holders: Vec<FamilyHolder>,
-    /// The session at the front of the queue, which is waiting for the sessions in `holders`. It may already hold some
-    /// of the permits that it wants, or part of a shared lock that it wants exclusively.
+    /// The session at the front of the queue, which is waiting for the sessions in `holders`. This session may already
+    /// hold some of the permits that it wants. If it wants a shared lock exclusively, it may already hold part of that
+    /// lock.
     pub first_in_line: Option<FamilyHolder>,
     /// The sessions that are waiting behind `first_in_line`, in order of arrival. On MariaDB without the Performance
     /// Schema, these sessions are listed in [`GroupedLocks::unassigned_waiters`] instead.
@@ -54,7 +55,8 @@ pub struct FamilyHolder {
     pub session: SessionInfo,
     /// The name of one named lock that the session holds, such as `mail:permit#2`. You can pass this name to
     /// [`break_lock`](fn@crate::operator::break_lock). If the session is first in line or holds all locks of the
-    /// family, this is the name of the [turnstile](crate::permits::Permits#how-it-works), such as `mail:permit#wait`.
+    /// family, this field holds the name of the [turnstile](crate::permits::Permits#how-it-works), such as
+    /// `mail:permit#wait`.
     pub lock: LockName,
     /// The numbers of the permits, or of the places in a shared lock, that the session holds. Numbers start at 1. For
     /// example, permit 2 of `mail` is the named lock `mail:permit#2`.
@@ -67,8 +69,8 @@ pub struct FamilyHolder {
 }
 
 impl NamedLocks {
-    /// Returns a copy of this list in which the locks that make up each [`Permits`](crate::permits::Permits) or
-    /// [`SharedLock`] are combined into one entry.
+    /// Returns a grouped copy of this list. Each [`Permits`](crate::permits::Permits) or [`SharedLock`] appears as one
+    /// entry, which combines the named locks that it consists of.
     ///
     /// The ungrouped [`locks`](Self::locks) field has one entry for each permit that is held, and 65 entries for a
     /// shared lock that is held exclusively. Formatting a [`NamedLocks`] with `{}` prints the grouped list.

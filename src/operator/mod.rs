@@ -7,7 +7,8 @@
 // implements the operations once for any `Driver`.
 //
 // To list locks, `sql::named_locks` queries one row per holder or waiter, and `protocol` collects the rows into the
-// types of `named_locks`. `families` then groups the locks that belong to the same permits or shared lock.
+// types of the module `named_locks`. The module `families` then groups the locks that belong to the same permits or
+// shared lock.
 //
 // To create a server report, `sql::facts` queries *facts*, which are the raw settings and state of the server.
 // `diagnosis` turns the facts into *findings*, which say what a fact means for named locks. The types of the findings

@@ -14,8 +14,8 @@ use crate::{name::folded, session::SessionInfo};
 pub struct NamedLocks {
     /// The locks that a session holds or waits for, sorted by name. Each entry is a single named lock on the server.
     pub locks: Vec<LockState>,
-    /// The waiting sessions for which the server does not report which lock they are waiting for. This happens on
-    /// MariaDB without the Performance Schema. The session that has waited longest comes first.
+    /// The sessions that are waiting for a lock that the server does not identify. This happens on MariaDB without the
+    /// Performance Schema. The session that has waited longest comes first.
     pub unassigned_waiters: Vec<SessionInfo>,
     #[doc(hidden)]
     #[deprecated(since = "0.2.0", note = "use `unassigned_waiters`")]
@@ -31,8 +31,8 @@ pub struct LockState {
     pub name: String,
     /// The session that holds the lock. `None` if the lock was passing from one holder to the next when it was listed.
     pub holder: Option<SessionInfo>,
-    /// How long the lock has been held, or `None` if the server does not report that time. MySQL and MariaDB's
-    /// Performance Schema never report it. Newer versions of MariaDB's `metadata_lock_info` plugin do (seen in
+    /// How long the lock has been held, or `None` if the server does not report that time. MySQL never reports it, and
+    /// neither does MariaDB's Performance Schema. Newer versions of MariaDB's `metadata_lock_info` plugin do (seen in
     /// 10.11.19).
     pub held_for: Option<Duration>,
     /// The sessions that are waiting for the lock, in order of arrival.

@@ -1,4 +1,4 @@
-//! The types of the report that says whether named locks are safe on a server.
+//! The types that make up a server report, which says whether named locks are safe on a server.
 
 use std::fmt;
 
@@ -25,7 +25,7 @@ pub enum Product {
     MariaDb,
     /// Amazon Aurora MySQL.
     Aurora,
-    /// TiDB, of PingCAP.
+    /// PingCAP's TiDB.
     TiDb,
     /// Vitess, including PlanetScale.
     Vitess,
@@ -63,8 +63,8 @@ pub enum Severity {
 pub enum Topic {
     /// Whether a session can hold several named locks at once.
     SeveralLocks,
-    /// A server that is neither MySQL nor MariaDB, but speaks their protocol (TiDB, Vitess, Aurora), or a server that
-    /// is older than this crate supports.
+    /// The server is older than this crate supports, or it is another product that speaks the protocol of MySQL and
+    /// MariaDB (TiDB, Vitess, Aurora).
     Compatibility,
     /// A server that refuses writes.
     ReadOnly,

@@ -1,10 +1,10 @@
 //! Locks that allow several holders at once: [`Permits`] is a semaphore, and [`SharedLock`] is a reader–writer lock.
 
-// For maintainers: this module only validates its arguments and builds a `NamedLock`. Both types are made of numbered
-// named locks, called *slots*, and one more named lock, the *turnstile*. A session must hold the turnstile while it
-// waits for slots, so all other waiters queue for the turnstile on the server. `crate::name::slots` builds the locks'
-// names, and `crate::section` acquires and releases them. `nonblocking.rs` wraps both types so that they return the
-// async `NamedLock`.
+// For maintainers: this module only validates its arguments and builds a `NamedLock`. `Permits` and `SharedLock` are
+// both made of numbered named locks, called *slots*, and one more named lock, the *turnstile*. A session must hold the
+// turnstile while it waits for slots, so all other waiting sessions queue for the turnstile on the server.
+// `crate::name::slots` builds the locks' names, and `crate::section` acquires and releases the locks. `nonblocking.rs`
+// wraps both types so that they return the async `NamedLock`.
 
 #[cfg(feature = "async")]
 pub(crate) mod nonblocking;
@@ -42,8 +42,8 @@ use crate::{
 ///
 /// Each permit is a named lock. For the name `mail`, these locks are `mail:permit#1`, `mail:permit#2` and so on.
 /// Waiting sections queue for one more lock, `mail:permit#wait`, which is called the *turnstile*. The server grants the
-/// turnstile first come, first served. A permit belongs to a session like any named lock, so it can't leak: if a
-/// process dies, the server frees its permit at once.
+/// turnstile first come, first served. Like any named lock, a permit belongs to a session, so the permit can't leak. If
+/// a process dies, the server frees the permit of that process at once.
 ///
 /// A permit stays held until its section ends. As with any lock, the section returns [`Lost`](NamedLockError::Lost)
 /// instead of `Ok` if the permit was lost. Log lines and errors name the specific lock that they concern, such as
@@ -56,7 +56,7 @@ use crate::{
 /// # What it costs
 ///
 /// If a permit is free, a section costs two round trips, as with any lock. If no permit is free, the first waiting
-/// section polls for one, with statements that each last from 1 ms to 50 ms on the server. For each name, only one
+/// section polls for a permit. Each polling statement lasts from 1 ms to 50 ms on the server. For each name, only one
 /// session polls at a time, and it sends at most about 20 statements a second. The other sections wait in the server's
 /// queue, as they would for any lock. So a permit that becomes free is acquired within 50 ms, or within a few
 /// milliseconds if sections are short.
@@ -76,15 +76,16 @@ use crate::{
 ///   several at once. A nested section on the same connection returns [`AlreadyHeld`](NamedLockError::AlreadyHeld),
 ///   unless it needs only one permit and is [`reentrant`](NamedLock::reentrant). A nested section on another connection
 ///   acquires an additional permit, so nested sections may wait for each other until they time out.
-/// * MySQL does not detect a deadlock that involves the session that is first in line for a permit, so such a deadlock
-///   ends with a timeout. MariaDB may report a [`Deadlock`](NamedLockError::Deadlock) even though another permit would
-///   have become free. That error can go to the session that waits for the permit, or to a session that waits for
+/// * If the session that is first in line for a permit is part of a deadlock, MySQL does not detect the deadlock, which
+///   then ends with a timeout. MariaDB may report a [`Deadlock`](NamedLockError::Deadlock) even though another permit
+///   would have become free. That error can go to the session that waits for the permit, or to a session that waits for
 ///   another lock.
 /// * A section with a timeout of zero may still wait for up to a second, and then fail. This happens if a permit is
-///   free, but another section is in the middle of acquiring a permit and is slow.
+///   free while another section is slow to finish acquiring a permit.
 /// * If the client that is first in line is paused, for example by `SIGSTOP` or a debugger, it blocks the clients
 ///   behind it even if a permit is free.
-/// * Permits are independent of a [`NamedLock`] with the same name, so they don't exclude each other.
+/// * Permits are independent of a [`NamedLock`] with the same name, so the permits and that lock don't exclude each
+///   other.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Permits {
     name: LockName,
@@ -113,7 +114,7 @@ impl Permits {
         Ok(Self { name, count })
     }
 
-    /// Creates permits for a `static`, checked at compile time.
+    /// Creates permits for a `static`. The arguments are checked at compile time.
     ///
     /// ```
     /// use diesel_named_lock::permits::Permits;
@@ -142,8 +143,8 @@ impl Permits {
     /// Returns a lock that acquires `wanted` permits, either all of them or none. Use it for work that needs a larger
     /// share of the resource.
     ///
-    /// Each permit after the first costs one more round trip. The section stays first in line until it has all of its
-    /// permits, so sections that need fewer permits can't starve it.
+    /// Each permit after the first costs one more round trip. A section that is first in line keeps that place until it
+    /// has all of its permits. So it can't be starved by sections that need fewer permits.
     ///
     /// ```no_run
     /// # use diesel::MysqlConnection;
@@ -203,10 +204,10 @@ impl Permits {
 ///
 /// # What it costs
 ///
-/// If the lock is free, a shared section costs two round trips. An exclusive section costs 14, because each of its
-/// statements acquires or releases up to ten locks. An exclusive section that has to wait needs additional round trips,
-/// but it waits in the server's queue and does not poll. A shared section also waits without polling while the lock is
-/// held exclusively.
+/// If the lock is free, a shared section costs two round trips. An exclusive section costs 14 round trips, because one
+/// statement acquires or releases at most ten of its locks. An exclusive section that has to wait needs additional
+/// round trips, but it waits in the server's queue and does not poll. A shared section also waits without polling while
+/// the lock is held exclusively.
 ///
 /// # What it does not promise
 ///
@@ -215,8 +216,9 @@ impl Permits {
 /// * A shared lock can't be upgraded, because two sections that both tried to upgrade would wait for each other. An
 ///   exclusive section that is nested in a shared section on the same connection returns
 ///   [`AlreadyHeld`](NamedLockError::AlreadyHeld) at once. Instead, end the shared section, begin an exclusive section,
-///   and read your data again. **In a pool, the nested exclusive section gets a different connection.** It then waits
-///   for its own thread's shared section until the timeout, and blocks every section that arrives after it.
+///   and read your data again. **In a pool, the nested exclusive section gets a different connection.** The exclusive
+///   section then waits for its own thread's shared section until the timeout, and blocks every section that arrives
+///   later.
 /// * If a client dies while it waits for exclusive access, the clients behind it wait for up to a second longer,
 ///   because the server checks for dead clients only once a second.
 /// * An exclusive lock can't be downgraded. If you end an exclusive section and begin a shared section, another

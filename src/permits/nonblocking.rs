@@ -34,7 +34,7 @@ impl Permits {
         permits::Permits::new(name, count).map(Self)
     }
 
-    /// Creates permits for a `static`, checked at compile time.
+    /// Creates permits for a `static`. The arguments are checked at compile time.
     ///
     /// # Panics
     ///

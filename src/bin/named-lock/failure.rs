@@ -1,4 +1,5 @@
-//! The error type of the program. Its conversions reword the library errors whose advice is meant for Rust programmers.
+//! The error type of the program. Some of the library's errors give advice that is meant for Rust programmers, so the
+//! conversions to this type reword those errors.
 
 use std::fmt::Display;
 

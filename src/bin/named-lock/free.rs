@@ -11,10 +11,10 @@ use diesel_named_lock::{
 
 use crate::failure::Failure;
 
-/// Returns the message that the lock `name` is free.
+/// Returns a message which says that the lock `name` is free.
 ///
 /// Permits and shared locks use derived names on the server, such as `mail:permit#2`, so they can be held while `name`
-/// itself is free. The message also lists the holders of those locks.
+/// itself is free. The message also lists the holders of those permits and shared locks.
 pub async fn describe_free_lock(conn: &mut AsyncMysqlConnection, name: &LockName) -> Result<String, Failure> {
     let base_name =
         [":permit", ":shared"].iter().find_map(|kind| name.as_str().strip_suffix(kind)).unwrap_or(name.as_str());

@@ -31,9 +31,9 @@ pub async fn init(options: &InitOptions) -> Result<u8, Failure> {
 
 /// Executes `sql` in the URL's database, while holding the lock that applications use for their migrations.
 ///
-/// Nothing is recorded in Diesel's table of migrations, because versions that an application doesn't know would break
-/// its `diesel migration redo --all`. If an application ships these migrations, it runs them again without effect, and
-/// records them itself.
+/// Nothing is recorded in Diesel's table of migrations, because `diesel migration redo --all` would break if the table
+/// had versions that the application doesn't know. If an application ships these migrations, running them again has no
+/// effect on our tables, and the application then records the migrations itself.
 async fn apply(address: &Address, sql: String) -> Result<(), Failure> {
     let database = address.database().ok_or_else(|| Failure::usage("the URL names no database for the tables"))?;
     // Build the same lock as `migration::database_lock`. We can't call that function, because it needs a blocking

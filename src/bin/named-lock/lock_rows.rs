@@ -120,12 +120,12 @@ fn row(lock: &str, role: &str, session: &SessionInfo, held_for: Option<Duration>
 }
 
 /// Returns the text of the column STATEMENT: the session's current statement, or "idle". If the session has been in
-/// that state for two seconds or longer, the text also shows for how long.
+/// that state for two seconds or longer, the text also shows the duration.
 fn activity(session: &SessionInfo) -> String {
     let text = match session.statement.as_deref().map(one_line) {
         None => "idle".to_owned(),
         // Abbreviate the library's acquire statements, which are long and contain placeholders instead of lock names.
-        // Omit their age, because the library sends the statement repeatedly during one wait.
+        // Omit the statement's age, because the library sends the statement repeatedly during one wait.
         Some(sql) if sql.contains("GET_LOCK(") && sql.contains("CONNECTION_ID()") => {
             return "GET_LOCK(…)".to_owned();
         }

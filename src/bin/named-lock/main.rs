@@ -35,7 +35,7 @@ mod table;
 mod top;
 mod values;
 
-/// Replaces an error message of clap that may quote a password.
+/// The message that we print instead of clap's error message, if clap's message may quote a password.
 const HIDDEN_ARGUMENT_ERROR: &str = "an argument is invalid, and is not shown because it may contain a password: give a server's URL with --url or in DATABASE_URL; see --help";
 
 fn main() -> ExitCode {
@@ -47,7 +47,7 @@ fn main() -> ExitCode {
 }
 
 /// Prints an error from parsing the command line, and returns the exit status. clap also reports `--help` and
-/// `--version` as errors, and those exit with 0.
+/// `--version` as errors. For those two options, the exit status is 0.
 fn report_parse_error(error: &clap::Error) -> u8 {
     if error.use_stderr() && output::may_contain_password(&error.to_string()) {
         output::print_stderr(HIDDEN_ARGUMENT_ERROR);
@@ -62,8 +62,8 @@ fn report_parse_error(error: &clap::Error) -> u8 {
     }
 }
 
-/// Returns whether the command line is `doctor` or `jobs --success-within`, which use the exit statuses of monitoring
-/// plugins. Inspects the raw arguments, because parsing them has failed.
+/// Returns whether the command line is `doctor` or `jobs --success-within`. Both commands use the exit statuses of
+/// monitoring plugins. This function inspects the raw arguments, because parsing them has failed.
 fn is_monitoring_check() -> bool {
     let mut arguments = std::env::args_os().skip(1);
     let action = arguments.next().unwrap_or_default();

@@ -132,7 +132,7 @@ pub struct HolderOptions {
 /// Prints which session holds a lock on each node of a quorum, and whether the lock is held on a majority
 ///
 /// Give the same nodes that your applications use with `diesel_named_lock::quorum`. An application that holds the lock
-/// has a separate session on each node, so its connection ids differ between nodes.
+/// has a separate session on each node, so the application's connection ids differ between nodes.
 #[derive(Args)]
 #[command(after_help = exit_status::QUORUM_HELP)]
 pub struct QuorumOptions {
@@ -173,8 +173,8 @@ pub struct JobsOptions {
     #[arg(long)]
     pub json: bool,
 
-    /// Act as a monitoring check. Fail if the job has not succeeded within this time, such as 26h, or if its last
-    /// period or any key is given up because all attempts have failed
+    /// Act as a monitoring check. Fail if the job has not succeeded within this time, such as 26h. Also fail if the
+    /// job's last period or any of its keys is given up, which means that all attempts have failed
     #[arg(long, value_name = "TIME", value_parser = positive_duration, requires = "name", conflicts_with = "json")]
     pub success_within: Option<Duration>,
 
@@ -189,7 +189,7 @@ pub struct JobsOptions {
 #[derive(Args)]
 pub struct InitOptions {
     /// Execute the SQL in the URL's database instead of printing it. If an application is running its migrations, wait
-    /// up to 5 minutes for it to finish
+    /// up to 5 minutes for the migrations to finish
     #[arg(long)]
     pub apply: bool,
 

@@ -64,8 +64,8 @@ async fn query_node(name: LockName, address: Address) -> (Option<AsyncMysqlConne
 /// Fails if two nodes are the same server under different addresses, because that server would count twice towards the
 /// majority.
 ///
-/// To detect this, one connection acquires a test lock, and the remaining connections check whether they see it. Errors
-/// are ignored, because a node that stops responding now has already reported who holds the user's lock.
+/// To detect this, one connection acquires a test lock, and the remaining connections check whether they see the test
+/// lock. Errors are ignored, because each of these nodes has already reported who holds the user's lock.
 async fn refuse_same_server(mut conns: Vec<(&str, AsyncMysqlConnection)>) -> Result<(), Failure> {
     // The random nonce keeps the names of the test locks distinct from those of other `named-lock` processes.
     let nonce = RandomState::new().build_hasher().finish();
@@ -97,7 +97,8 @@ fn report_majority(options: &QuorumOptions, states: &[NodeLock]) -> Result<u8, F
         print(format!("`{name}` is held on {held} of {all} nodes, a majority\n"))?;
         return Ok(exit_status::OK);
     }
-    // The lock is free on so many nodes that it has no majority, even if it is held on every node that did not respond.
+    // The lock is free on so many nodes that it can't be held on a majority, even if we count every node that did not
+    // respond.
     if all - free < majority {
         print(match held {
             0 if free >= majority => format!("`{name}` is free\n"),

@@ -57,8 +57,8 @@ impl Facts {
         self.variables.get(variable).is_some_and(|value| !is_off(value))
     }
 
-    /// Returns the time limit that `variable` specifies in multiples of `unit`. Returns `None` if the limit is off or
-    /// the server doesn't have the variable.
+    /// Returns the time limit that `variable` specifies. `unit` is the unit of the variable's value. Returns `None` if
+    /// the limit is off or the server doesn't have the variable.
     fn limit(&self, variable: &str, unit: Duration) -> Option<Duration> {
         let count: f64 = self.variables.get(variable)?.parse().ok()?;
         (count > 0.0).then(|| unit.mul_f64(count.min(1e9)))
@@ -118,8 +118,8 @@ fn unsupported_version(facts: &Facts) -> Vec<Finding> {
 }
 
 fn outdated_tables(facts: &Facts) -> Vec<Finding> {
-    // The advice doesn't suggest running `MIGRATIONS`, which would have no effect if an upgrade was recorded as applied
-    // without having changed the table.
+    // The advice doesn't suggest running `MIGRATIONS`. An upgrade may have been recorded as applied without having
+    // changed the table, and in that case running the migrations would have no effect.
     const UPGRADE: &str = "Run `named-lock init --apply`, or the SQL of `named-lock init`, as an account with CREATE, ALTER and SELECT \
                            on the tables. Both keep all rows.";
     let describe = |OutdatedTable { name, visible_columns }: &OutdatedTable| {

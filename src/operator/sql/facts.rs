@@ -30,8 +30,9 @@ pub(crate) struct Facts {
     pub(crate) members: Result<Vec<GroupMember>, OperatorError>,
     /// The results of querying `CONNECTION_ID()` several times. If they differ, a proxy is switching between sessions.
     pub(crate) connection_ids: Vec<u64>,
-    /// The identities (`host:port:server_id`) of the servers that responded to a `SHOW`, a plain `SELECT`, and a
-    /// `SELECT` with a lock function. If they differ, a proxy is routing statements to different servers.
+    /// The identity (`host:port:server_id`) of the server that responded to each of three statements: a `SHOW`, a
+    /// plain `SELECT`, and a `SELECT` with a lock function. If the identities differ, a proxy is routing
+    /// statements to different servers.
     pub(crate) servers: Vec<String>,
     /// Whether the session has the connection attribute `_client_ip`, in which MySQL Router passes on its client's
     /// address.
@@ -44,7 +45,7 @@ pub(crate) struct Facts {
 pub(crate) struct OutdatedTable {
     #[diesel(sql_type = Text)]
     pub(crate) name: String,
-    /// The number of the table's columns that this account may see. If the number is 0, the table's format is unknown.
+    /// How many of the table's columns this account may see. If the count is 0, the table's format is unknown.
     #[diesel(sql_type = BigInt)]
     pub(crate) visible_columns: i64,
 }
@@ -177,7 +178,8 @@ async fn servers<D: Driver<C>, C>(conn: &mut C, from_show: &Variables) -> Vec<St
     let from_show: Option<Vec<_>> =
         ["HOSTNAME", "PORT", "SERVER_ID"].iter().map(|name| from_show.get(*name).cloned()).collect();
     let mut servers = Vec::from_iter(from_show.map(|parts| parts.join(":")));
-    // A proxy routes a statement by its text, so `GET_LOCK` only has to appear in the query and is never executed.
+    // A proxy routes a statement by its text, so it is enough that `GET_LOCK` appears in the query. The function is
+    // never executed.
     for lock_function in ["0", "IF(FALSE, GET_LOCK('diesel-named-lock', 0), 0)"] {
         let query = format!(
             "SELECT {lock_function}, 'server' AS Variable_name, CONCAT_WS(':', @@hostname, @@port, @@server_id) AS Value"
@@ -202,8 +204,8 @@ async fn via_router<D: Driver<C>, C>(conn: &mut C) -> bool {
     query_rows::<D, C, Count>(conn, QUERY).await.is_ok_and(|found| found.iter().any(|found| found.count > 0))
 }
 
-/// Returns this crate's tables whose format is old or unknown, using the same test as the migrations. Omits a table if
-/// it doesn't exist, or if the account has no privilege on it.
+/// Returns this crate's tables whose format is old or unknown. The format is tested in the same way as in the
+/// migrations. Omits a table if it doesn't exist, or if the account has no privilege on it.
 async fn outdated_tables<D: Driver<C>, C>(conn: &mut C) -> Vec<OutdatedTable> {
     let mut outdated = Vec::new();
     for (table, column) in [("named_lock_fences", "checks"), ("named_lock_ledger", "tracked_run")] {

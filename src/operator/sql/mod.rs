@@ -1,8 +1,8 @@
 //! The queries of the `operator` module, and the privileges that they need.
 //!
-//! `named_locks` lists the server's locks, and `facts` collects the input for the server report. This file has the
-//! helpers that both use to send a query, and to turn a "permission denied" error into an [`OperatorError::Denied`]
-//! with the missing `GRANT`.
+//! `named_locks` lists the server's locks, and `facts` collects the input for the server report. Both modules use the
+//! helpers in this file, which send a query and turn a "permission denied" error into an [`OperatorError::Denied`] with
+//! the missing `GRANT`.
 
 pub(crate) mod facts;
 pub(crate) mod named_locks;
@@ -61,14 +61,16 @@ pub(crate) enum Privilege {
     Kill,
 }
 
-/// Converts the error of a statement that needs `privilege` into an [`OperatorError`], which is `Denied` if the account
-/// lacks the privilege. Call this function right after the failure, because it reads the session's last error number.
+/// Converts the error of a failed statement into an [`OperatorError`]. `privilege` is the privilege that the statement
+/// needs. If the account lacks that privilege, the result is `Denied`. Call this function right after the failure,
+/// because it reads the session's last error number.
 pub(crate) async fn explain<D: Driver<C>, C>(conn: &mut C, privilege: Privilege, error: Error) -> OperatorError {
     let number = error_number::<D, C>(conn, &error).await;
     explain_failed::<D, C>(conn, privilege, Failed { number, error }).await
 }
 
-/// Converts an error like [`explain`], for callers that have already read the error number.
+/// Converts the error of a failed statement into an [`OperatorError`]. Unlike [`explain`], this function takes an error
+/// number that the caller has already read.
 pub(crate) async fn explain_failed<D: Driver<C>, C>(
     conn: &mut C,
     privilege: Privilege,
@@ -85,8 +87,8 @@ pub(crate) async fn explain_failed<D: Driver<C>, C>(
 }
 
 impl Privilege {
-    /// Returns a description of the action that needs this privilege, and the text to put between `GRANT` and `TO` on a
-    /// server of the given version.
+    /// Returns two strings. The first describes the action that needs this privilege. The second is the text to put
+    /// between `GRANT` and `TO` on a server of the given version.
     fn action_and_grant(self, version: &str) -> (&'static str, &'static str) {
         match self {
             Self::PerformanceSchema => ("see the server's Performance Schema", "SELECT ON performance_schema.*"),

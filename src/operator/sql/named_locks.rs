@@ -77,9 +77,9 @@ fn mysql_query(info: &str, join: &str) -> String {
 /// Lists the locks on MariaDB, from the Performance Schema if possible, and otherwise from the `metadata_lock_info`
 /// plugin.
 ///
-/// The Performance Schema is switched off by default. It has everything that we need except the text of a prepared
-/// statement, which we take from the process list. The plugin lists only holders. With the plugin, the waiters come
-/// from the process list, which doesn't say which lock they are waiting for.
+/// The Performance Schema is switched off by default. When it is on, it has everything that we need except the text of
+/// a prepared statement. We take that text from the process list. The plugin lists only holders, so with the plugin we
+/// take the waiters from the process list. That list doesn't say which lock a session is waiting for.
 async fn lock_rows_on_mariadb<D: Driver<C>, C>(conn: &mut C) -> Result<Vec<LockRow>, OperatorError> {
     const FROM_PERFORMANCE_SCHEMA: &str = "
         SELECT l.OBJECT_NAME AS name, l.LOCK_STATUS = 'GRANTED' AS holds, NULL AS held_ms, p.ID AS connection_id,
@@ -111,8 +111,8 @@ async fn lock_rows_on_mariadb<D: Driver<C>, C>(conn: &mut C) -> Result<Vec<LockR
 async fn lock_rows_from_plugin<D: Driver<C>, C>(conn: &mut C) -> Result<Vec<LockRow>, OperatorError> {
     const UNKNOWN_TABLE: i32 = 1109;
 
-    // Only some versions of the plugin have the column `LOCK_TIME_MS`, and the manual doesn't mention it. If the column
-    // is missing, repeat the query without it.
+    // Only some versions of the plugin have the column `LOCK_TIME_MS`, and the manual doesn't mention that column. If
+    // the column is missing, repeat the query without it.
     let with_time = query_rows::<D, C, _>(conn, &plugin_query("CAST(l.LOCK_TIME_MS AS SIGNED)")).await;
     let response = match with_time {
         Err(Failed { number: Some(UNKNOWN_COLUMN), .. }) => query_rows::<D, C, _>(conn, &plugin_query("NULL")).await,

@@ -36,8 +36,9 @@ use crate::{
 /// rejoins the server's queue every 30 seconds, so runs would not get the lock in their order of arrival.
 const ENDLESS: Duration = Duration::from_secs(10 * 365 * 24 * 60 * 60);
 
-/// The time by which a job may exceed its lock timeout. The job may spend this time waiting for its period to begin.
-/// With `--lock-per-key`, it may instead wait for the job's lock, which a run of another key holds while it starts.
+/// How much longer than its lock timeout a job may wait. The job may spend this time waiting for its period to begin.
+/// With `--lock-per-key`, the time may instead be spent waiting for the job's lock. A run for another key holds that
+/// lock while that run is starting.
 const JOB_DELAY: Duration = Duration::from_secs(10);
 
 /// The reason why an attempt ended without running the command.
@@ -46,8 +47,9 @@ pub enum NotRun {
     Skipped(String),
     /// The job has already succeeded for this period or key.
     Done(String),
-    /// The job was skipped, although it has not succeeded for the `--once-for` key and no other process is running that
-    /// key. This is separate from `Skipped`, so that `--conflict-exit-code 0` can't make it look like a success.
+    /// The job was skipped, although it has not succeeded for the `--once-for` key and no other process is running the
+    /// job for that key. This variant is separate from `Skipped`, so that `--conflict-exit-code 0` can't make this
+    /// outcome look like a success.
     KeyNotDone(Failure),
     /// The server is unreachable, or `--require-writable` has rejected a read-only server. Another attempt may succeed.
     Disconnected(Failure),
@@ -115,8 +117,8 @@ struct Attempt<'a> {
 }
 
 impl Attempt<'_> {
-    /// Checks and configures the session before the wait. Returns the session's connection id and the lock that it will
-    /// wait for.
+    /// Checks and configures the session before the wait. Returns the session's connection id, and the lock that the
+    /// session will wait for.
     async fn prepare(
         &self,
         conn: &mut AsyncMysqlConnection,
@@ -193,8 +195,9 @@ impl Attempt<'_> {
     /// Runs the command while the session holds the lock `held`. An exclusive run first acquires a second lock, because
     /// runs with `--shared` use different locks on the server and are not excluded by `held`.
     async fn run_excluding_shared(&mut self, conn: &mut AsyncMysqlConnection, held: LockName) -> Result<(), Failure> {
-        // A run that needs no second lock re-enters `held`, so that the command still runs inside a section. Only
-        // inside a section does the library let the heartbeat's queries wait for as long as the idle limit allows.
+        // A run that needs no second lock re-enters `held`, so that the command still runs inside a section. The
+        // heartbeat's queries may need to wait for as long as the idle limit allows, and the library permits that only
+        // inside a section.
         let lock = self.options.lock_against_shared_runs().unwrap_or(NamedLock::new(&held)?.reentrant());
         self.with_time_limits(lock).run(conn, async move |conn| self.run(conn, held, job::variables(None)).await).await
     }
@@ -241,8 +244,9 @@ impl Attempt<'_> {
         }
     }
 
-    /// Ends the attempt. Returns the exit status if we tried to start the command, and otherwise the reason why we did
-    /// not. `result` is the result of acquiring and releasing the locks, not the result of the command.
+    /// Ends the attempt. If we tried to start the command, returns the exit status. Otherwise returns the reason why
+    /// the command was not started. `result` is the result of acquiring and releasing the locks, not the result of the
+    /// command.
     async fn conclude(self, mut conn: AsyncMysqlConnection, result: Result<(), Failure>) -> Result<u8, NotRun> {
         let name = self.options.name();
         if let Some(command_outcome) = self.command_outcome {

@@ -24,8 +24,7 @@ pub fn adopt_orphans() {
 
 #[derive(Default)]
 pub struct Descendants {
-    /// Child processes that searches skip, together with their descendants, because they are not part of the command's
-    /// work.
+    /// Child processes that are not part of the command's work. A search skips these processes and their descendants.
     excluded: Vec<Pid>,
     /// The descendants that earlier searches found. Systems other than Linux need this list, because a process there
     /// can't be traced back to us once its parent has ended. On Linux, the list stays empty.
@@ -39,8 +38,8 @@ pub struct Descendants {
 }
 
 impl Descendants {
-    /// Returns a tracker that ignores the children that this process already has. A shell passes its own children on to
-    /// this process if it starts the program with `exec`.
+    /// Returns a tracker that ignores the children that this process already has. If a shell starts this program with
+    /// `exec`, this process inherits the shell's children.
     pub fn from_now_on() -> Self {
         Self::except(Self::default().find(&[]))
     }
@@ -56,11 +55,12 @@ impl Descendants {
         Self { sessions: vec![own_session()], ..Self::default() }
     }
 
-    /// Records the Unix sessions of the command and its descendants, so that their processes are not mistaken for
-    /// daemons later. Call this before forwarding a signal, which may turn those processes into orphans.
+    /// Records the Unix sessions of the command and its descendants, so that the processes in those sessions are not
+    /// mistaken for daemons later. Call this method before forwarding a signal, because the signal may turn those
+    /// processes into orphans.
     ///
     /// A signal to the whole process group may already have ended `command`. So the search also starts from each of our
-    /// children that is in a known session, which includes adopted orphans.
+    /// children that is in a known session. Our children include the orphans that we have adopted.
     pub fn record_work_sessions(&mut self, command: Option<Pid>) {
         let (processes, own) = (processes(), getpid());
         let children = processes.iter().filter(|it| it.parent == own && self.sessions.contains(&it.session));
@@ -70,8 +70,8 @@ impl Descendants {
         self.remember(&work);
     }
 
-    /// Returns the descendants whose parent has ended, as two lists: the daemons, and all other orphans. Call this only
-    /// after the command has ended, or the command itself would be listed.
+    /// Returns the descendants whose parent has ended, as two lists: the daemons, and all other orphans. Call this
+    /// method only after the command has ended. Otherwise the command itself would be listed.
     pub fn daemons_and_other_orphans(&self) -> (Vec<Pid>, Vec<Pid>) {
         let (mut daemons, mut others, own) = (Vec::new(), Vec::new(), getpid());
         for Process { pid, parent, session } in processes() {
@@ -87,7 +87,7 @@ impl Descendants {
     /// unavailable.
     pub fn signal(&mut self, known: &[Pid], signal: Signal) {
         // Suspend all descendants with SIGSTOP before sending `signal`. Otherwise a newly forked child could miss the
-        // signal, or a cleanup process that was started in response to the signal could receive it too.
+        // signal, or the signal could also hit a cleanup process that was started in response to it.
         let mut stopped = Vec::new();
         for _ in 0..MAX_SCANS {
             let mut found = self.find(known);

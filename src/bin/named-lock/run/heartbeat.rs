@@ -78,8 +78,8 @@ impl Heartbeat<'_> {
         Some(CommandOutcome { status, is_lost })
     }
 
-    /// Checks that the session still holds the lock, and returns the time at which the check was sent. `last` is that
-    /// time for the previous check.
+    /// Checks that the session still holds the lock, and returns the time at which the check was sent. `last` is the
+    /// time at which the previous check was sent.
     ///
     /// Returns `None` if the lock is lost, or if no confirmation arrives within two thirds of the idle limit after
     /// `last`. The remaining third is reserved for stopping the command.

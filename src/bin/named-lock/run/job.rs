@@ -18,7 +18,7 @@ use crate::{
     values::{duration, positive_duration},
 };
 
-/// The longest backoff as a multiple of `--retry-backoff`, which allows the backoff to double five times.
+/// The longest backoff, as a multiple of `--retry-backoff`. This factor allows the backoff to double five times.
 const MAX_BACKOFF_FACTOR: u32 = 32;
 
 // The lengths of a day, a month and a year in seconds, as humantime defines these units.
@@ -31,8 +31,8 @@ const YEAR: u64 = DAY * 36525 / 100;
 #[group(conflicts_with = "several")]
 pub struct JobOptions {
     /// Skip the command if it has already succeeded in the current period, on any host. TIME is the length of a
-    /// period. Periods follow the server's clock, in UTC. Give each schedule its own lock name, because an hourly
-    /// run would also count for a daily job with the same name
+    /// period. Periods follow the server's clock, in UTC. Give each schedule its own lock name. If an hourly job and a
+    /// daily job shared a name, an hourly run would also count as the daily run
     #[arg(long, value_name = "TIME", value_parser = positive_duration, group = "job")]
     once_per: Option<Duration>,
 
@@ -45,13 +45,13 @@ pub struct JobOptions {
     #[arg(long, value_name = "KEY", group = "job")]
     pub once_for: Option<String>,
 
-    /// Use a separate lock for each key of --once-for, so that different keys can run in parallel
+    /// Use a separate lock for each key of --once-for, so that commands with different keys can run in parallel
     #[arg(long, requires = "once_for", conflicts_with_all = ["once_per", "exclusive"])]
     pub lock_per_key: bool,
 
     /// Use a lock that is specific to the URL's database, so that the same job can run independently in another
-    /// database. This lock does not exclude runs without this option, so add the option on all hosts while the job is
-    /// not running. `holder` and `break` need the lock's full name, which `list` shows
+    /// database. Runs with and without this option don't exclude each other. So add the option on all hosts, at a time
+    /// when the job is not running. `holder` and `break` need the lock's full name, which `list` shows
     #[arg(long, requires = "job", conflicts_with_all = ["exclusive", "fenced"])]
     pub per_database: bool,
 
@@ -105,9 +105,8 @@ impl JobOptions {
         Ok(Some(job))
     }
 
-    /// Determines why the job is not due: because it has already succeeded, or for another reason. `text` is the
-    /// message that describes the job's outcome. Queries the job's status only if the exit status depends on the
-    /// reason.
+    /// Determines whether the job has already succeeded, or is not due for another reason. `text` is the message that
+    /// describes the job's outcome. This method queries the job's status only if the exit status depends on the reason.
     pub async fn not_due(
         &self,
         conn: &mut AsyncMysqlConnection,
@@ -131,14 +130,15 @@ impl JobOptions {
     }
 }
 
-/// Returns whether `period` was probably written in months or years. A whole number of days does not count, because the
-/// user may have written it in days.
+/// Returns whether `period` was probably written in months or years. Returns `false` for a whole number of days,
+/// because the user may have written that period in days.
 fn is_months_or_years(period: Duration) -> bool {
     let is_multiple_of = |unit| period.as_nanos().is_multiple_of(Duration::from_secs(unit).as_nanos());
     (is_multiple_of(MONTH) || is_multiple_of(YEAR)) && !is_multiple_of(DAY)
 }
 
-/// Returns the environment variables that describe a job's run to the command. If `run` is `None`, they are all unset.
+/// Returns the environment variables that give the command information about a job's run. If `run` is `None`, all of
+/// the variables are unset.
 pub fn variables(run: Option<&JobRun>) -> Variables {
     let period = run.and_then(|run| run.period.as_ref());
     vec![

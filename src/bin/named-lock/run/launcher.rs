@@ -78,8 +78,9 @@ fn run_supervisor() -> io::Result<u8> {
     Ok(exit_status::from_wait_status(status))
 }
 
-/// Names the supervisor process, and arranges for it to be killed if the launcher dies. Otherwise a run that the user
-/// killed during the wait for the lock could still start its command later. Fails if the launcher has already ended.
+/// Sets the supervisor's process name, and arranges for the supervisor to be killed if the launcher dies. Without that
+/// arrangement, a run that the user killed during the wait for the lock could still start its command later. This
+/// function fails if the launcher has already ended.
 fn attach(launcher: &str) -> Result<(), Failure> {
     let _ = std::fs::write("/proc/self/comm", SUPERVISOR_NAME);
     #[cfg(target_os = "linux")]

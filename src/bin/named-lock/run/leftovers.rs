@@ -1,7 +1,7 @@
 //! Ends the processes that a stopped or crashed command has left running.
 //!
-//! SIGTERM first goes only to the orphans, which are the processes whose parent has ended. As with the command itself,
-//! this lets each orphan wait for its children to finish. A child gets SIGTERM if it outlives its parent.
+//! SIGTERM first goes only to the orphans, which are the processes whose parent has ended. This order lets each orphan
+//! wait for its children to finish, just as the command itself can. A child gets SIGTERM if it outlives its parent.
 //!
 //! Once half of `--grace` has passed, the children get SIGTERM even if their parent is still running. This is necessary
 //! because a shell runs its trap only after its current foreground command has ended. When all of `--grace` has passed,

@@ -76,8 +76,8 @@ pub async fn run(options: &RunOptions) -> Result<u8, Failure> {
             Err(NotRun::Disconnected(failure)) => failure,
         };
         wait.was_disconnected = connected.elapsed() > LONG_WAIT;
-        // Without `--timeout`, retry only if the connection broke after a long wait. If we retried every failure, runs
-        // started by cron would pile up unnoticed while the server is down.
+        // Without `--timeout`, retry only if the connection broke after a long wait. If we retried after every failure,
+        // the runs that cron starts would pile up unnoticed while the server is down.
         let left = options.time_left(wait.start).or(wait.was_disconnected.then_some(Duration::MAX));
         let Some(left) = left.filter(|left| !left.is_zero()) else { return Err(failure) };
         if options.verbose {

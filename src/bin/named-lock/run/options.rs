@@ -25,8 +25,8 @@ const USAGE: &str = "named-lock run [OPTIONS] <NAME> [--] <COMMAND>...
 
 /// Runs a command while holding a named lock, like flock(1), but across all hosts that use the same server
 ///
-/// If the lock is held, named-lock waits in the server's queue. On a terminal, it shows who holds the lock while it
-/// waits.
+/// If the lock is held, named-lock waits in the server's queue. On a terminal, named-lock shows the lock's holder
+/// during the wait.
 ///
 /// Signals are forwarded only to the command, not to its children. If a signal stops the command, the processes that it
 /// leaves running get SIGTERM, and then SIGKILL after --grace. The lock is released last.
@@ -44,12 +44,12 @@ pub struct RunOptions {
     name: Option<LockName>,
 
     /// Allow up to N commands with this name to run at once, counted across all hosts. N is from 1 to 64, and must be
-    /// the same for all of these commands. They don't exclude commands that run without --permits
+    /// the same for all of these commands. These commands don't exclude commands that run without --permits
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=64), group = "several")]
     permits: Option<u32>,
 
-    /// Take a shared lock. Up to 64 commands with this name and --shared can run at once, but never together with an
-    /// exclusive command
+    /// Take a shared lock. Up to 64 commands with this name and --shared can run at once, but never at the same time
+    /// as an exclusive command
     #[arg(short, long, group = "several")]
     shared: bool,
 
@@ -99,14 +99,14 @@ pub struct RunOptions {
     #[arg(long, value_name = "TIME", value_parser = positive_duration)]
     pub max_time: Option<Duration>,
 
-    /// The time between SIGTERM and SIGKILL. It applies after --max-time, after the lock is lost, and to processes
-    /// that a stopped command leaves running. After a lost lock, the time is shortened if necessary, so that
-    /// SIGKILL is sent within --idle-limit
+    /// The time between SIGTERM and SIGKILL. It applies when --max-time expires and when the lock is lost. It also
+    /// applies to processes that a stopped command leaves running. After a lost lock, the time is shortened if
+    /// necessary, so that SIGKILL is sent within --idle-limit
     #[arg(long, value_name = "TIME", value_parser = duration, default_value = "10s")]
     pub grace: Duration,
 
-    /// Make the server free the lock if it receives nothing from this run for this long, for example after a network
-    /// failure
+    /// If the server receives nothing from this run for this long, it frees the lock. That can happen, for example,
+    /// after a network failure
     #[arg(long, value_name = "TIME", value_parser = idle_limit, default_value = "1m")]
     pub idle_limit: Duration,
 
@@ -156,7 +156,7 @@ impl RunOptions {
         let mut arguments: Vec<_> = env::args_os().collect();
         let mut option = OsString::from("--name=");
         option.push(arguments.remove(arguments.len() - self.words.len()));
-        // Reject a name that looks like a URL. It may contain a password, and other users of the server can see lock
+        // Reject a name that looks like a URL. A URL may contain a password, and other users of the server can see lock
         // names.
         if option.to_string_lossy().contains("://") {
             let text = "give a server's URL with --url, and a lock name that looks like a URL with --name\n";
@@ -189,7 +189,7 @@ impl RunOptions {
         lock.map_err(Failure::usage)
     }
 
-    /// Returns the second lock that an exclusive run needs in order to exclude runs with `--shared`.
+    /// Returns the second lock of an exclusive run. This lock excludes runs that use `--shared`.
     ///
     /// Returns `None` for runs with `--permits`, `--shared`, `--lock-per-key` or `--per-database`. Also returns `None`
     /// if the name is too long for a shared lock, because no shared run can have that name.
@@ -203,7 +203,7 @@ impl RunOptions {
         if self.no_wait { Some(Duration::ZERO) } else { Some(self.timeout?.saturating_sub(start.elapsed())) }
     }
 
-    /// Returns whether to suppress the message when the command is skipped and the program exits with `status`.
+    /// Returns whether to suppress the message about a skipped command. `status` is the program's exit status.
     pub fn is_quiet(&self, status: u8) -> bool {
         self.quiet || (status == exit_status::OK && !self.verbose)
     }

@@ -47,8 +47,8 @@ pub enum Event {
     KeyboardInterrupt,
 }
 
-/// For each signal that [`reraise`] can raise again, a flag that is set once this process has received the signal.
-/// SIGQUIT is left out, because raising it would dump core.
+/// The signals that [`reraise`] can raise again. Each signal has a flag, which is set once this process has received
+/// that signal. SIGQUIT is left out, because raising it would dump core.
 static RECEIVED: LazyLock<[(Signal, Arc<AtomicBool>); 3]> =
     LazyLock::new(|| [Signal::INT, Signal::TERM, Signal::HUP].map(|signal| (signal, Arc::default())));
 
@@ -77,7 +77,7 @@ impl Signals {
 pub fn stop_flag() -> Arc<AtomicBool> {
     let flag = Arc::<AtomicBool>::default();
     for signal in TERMINATING.into_iter().filter(not_ignored()).chain([KEYBOARD_INTERRUPT]) {
-        // Registration fails only for signals that can't be caught, and none of these signals is of that kind.
+        // Registration fails only for signals that can't be caught, and all of these signals can be caught.
         let _ = signal_hook::flag::register(signal.as_raw(), flag.clone());
     }
     flag
@@ -90,8 +90,8 @@ pub fn survive_job_control() -> io::Result<()> {
     stops.try_for_each(|signal| signal_hook::flag::register(signal.as_raw(), Arc::default()).map(drop))
 }
 
-/// Returns whether `signal` is one of those that the supervisor process catches, and therefore survives, once the
-/// command runs.
+/// Returns whether the supervisor process catches `signal` once the command is running. The supervisor survives the
+/// signals that it catches.
 pub fn is_caught(signal: i32) -> bool {
     TERMINATING.iter().chain(FORWARDED).any(|caught| caught.as_raw() == signal)
 }
@@ -102,7 +102,8 @@ pub fn is_caught(signal: i32) -> bool {
 /// enough.
 pub fn reraise(status: u8) {
     for (signal, received) in RECEIVED.iter() {
-        // Skip this in PID 1 of a container, which can't be killed by a signal that it sends to itself.
+        // Don't raise the signal if this process is PID 1 of a container. PID 1 can't be killed by a signal that it
+        // sends to itself.
         if i32::from(status) == 128 + signal.as_raw() && received.load(SeqCst) && std::process::id() != 1 {
             let _ = emulate_default_handler(signal.as_raw());
         }
@@ -119,7 +120,7 @@ fn event(origin: Origin) -> Option<Event> {
     })
 }
 
-/// Returns a filter that accepts the signals that this process does not ignore.
+/// Returns a filter that rejects the signals that this process ignores.
 ///
 /// If `nohup` or a similar program has set a signal to be ignored, we must not catch that signal, or the command would
 /// not inherit the setting. Only Linux lists the ignored signals, so on other systems the filter accepts every signal.

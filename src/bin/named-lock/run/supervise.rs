@@ -1,4 +1,5 @@
-//! Runs the command, forwards signals to it, and decides when its work has ended so that the lock may be released.
+//! Runs the command, and forwards signals to it. Also decides when the command's work has ended, at which point the
+//! lock may be released.
 
 use std::{pin::pin, time::Duration};
 
@@ -21,8 +22,8 @@ use crate::{exit_status, failure::Failure, output::spawn_print_stderr};
 /// because this process may have inherited a signal mask that blocks it.
 const POLL: Duration = Duration::from_millis(250);
 
-/// The time that we allow the launcher process for reporting a signal, such as Ctrl-C, that has already reached the
-/// command directly.
+/// How long we wait for the launcher process to report a signal. The wait is needed because a signal such as Ctrl-C
+/// reaches the command directly, before the report reaches us.
 const SIGNAL_DELAY: Duration = Duration::from_millis(250);
 
 /// If the command keeps running for this long after a SIGHUP and then exits with 0, we assume that it treated the
@@ -31,8 +32,8 @@ const RELOAD_TIME: Duration = Duration::from_secs(1);
 
 /// Runs the command, and returns its exit status once the lock may be released.
 ///
-/// The future `lost` must complete if the lock is lost. Its output is the deadline by which the command must have
-/// ended.
+/// The future `lost` must complete if the lock is lost. The future's output is the deadline by which the command must
+/// have ended.
 pub async fn supervise(
     options: &RunOptions,
     variables: &Variables,
@@ -104,7 +105,7 @@ impl<'a> SupervisedCommand<'a> {
         })
     }
 
-    /// Reaps ended children, and signals the processes that the command left behind when their time is up. Returns
+    /// Reaps ended children, and sends any signals that are due to the processes that the command left behind. Returns
     /// the command's exit status once the lock may be released, and `None` until then.
     fn exit_status(&mut self) -> Option<u8> {
         let has_descendants = self.reap() | self.descendants.has_orphans();
@@ -117,8 +118,8 @@ impl<'a> SupervisedCommand<'a> {
             at.elapsed() >= SIGNAL_DELAY
         } else {
             // After an abnormal exit, the remaining processes may be unfinished work, so end them. If Ctrl-C was the
-            // only signal, they have received it as well and may be cleaning up, so give them `--grace` before sending
-            // SIGTERM.
+            // only signal, those processes have also received Ctrl-C and may be cleaning up. In that case, give them
+            // `--grace` before sending SIGTERM.
             let may_signal = !self.was_interrupted || self.stop_signal.is_some() || at.elapsed() >= self.options.grace;
             self.leftovers.send_due_signals(&self.descendants, may_signal)
         };
@@ -174,15 +175,16 @@ impl<'a> SupervisedCommand<'a> {
             self.hangup_at = may_reload.then(Instant::now);
         }
         match event {
-            // Record the sessions (see setsid(2)) of the command's processes, but not again for a repeated signal. The
-            // command may have started a daemon in response to the first signal, and that daemon must not count as
-            // unfinished work.
+            // Record the sessions (see setsid(2)) of the command's processes, unless this signal repeats the previous
+            // one. The command may have started a daemon in response to the first signal, and that daemon must not
+            // count as unfinished work.
             Event::Terminate(signal) if self.stop_signal != Some(signal) => {
                 self.stop_signal = Some(signal);
                 self.descendants.record_work_sessions(self.running_pid());
             }
-            // Ctrl-C reaches the command before we learn of it, and the command may have responded by moving to a new
-            // session (see setsid(2)). Pass `None`, so that such a session does not count as unfinished work.
+            // Ctrl-C reaches the command before we learn of the signal, and the command may have responded by moving to
+            // a new session (see setsid(2)). Pass `None`, so that the processes in the new session don't count as
+            // unfinished work.
             Event::KeyboardInterrupt => {
                 self.was_interrupted = true;
                 self.descendants.record_work_sessions(None);

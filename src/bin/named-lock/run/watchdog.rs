@@ -1,5 +1,5 @@
 //! Detects a connection that is stuck before the command starts or after it has ended. While the command runs, the
-//! module `heartbeat` does that instead.
+//! module `heartbeat` watches the connection instead.
 //!
 //! During the wait for the lock, the watchdog sends *probes*. A probe opens a second connection and checks that the
 //! server still has our waiting session, or that somebody holds the lock.
@@ -24,7 +24,7 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 /// cover a probe that times out, this pause, and two more probes that are [`PROBE_INTERVAL`] apart.
 const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 
-/// The number of consecutive probes that must find our waiting session gone before the connection counts as dead. One
+/// The connection counts as dead once this many consecutive probes have found that our waiting session is gone. One
 /// probe is not enough, because it may see the lock as free while the lock passes from one holder to the next.
 const MAX_FAILED_PROBES: u32 = 2;
 
@@ -71,10 +71,10 @@ impl Watchdog<'_> {
     }
 
     /// Completes when probes show that the server no longer has our waiting session. The probes use separate
-    /// connections, because interrupting the waiting connection would cost it its place in the server's queue.
+    /// connections, because the waiting session would, if interrupted, lose its place in the server's queue.
     ///
     /// A probe that gets no response does not count as a failure, because a proxy at its connection limit looks the
-    /// same as a dead server. TCP keepalive on the waiting connection detects a dead server instead.
+    /// same as a dead server. To detect a dead server, we rely on TCP keepalive on the waiting connection.
     async fn connection_dead(&self) {
         let (mut failed, mut pause, mut was_denied) = (0, PROBE_INTERVAL, false);
         while failed < MAX_FAILED_PROBES {
@@ -91,7 +91,7 @@ impl Watchdog<'_> {
             let is_gone = probed.and_then(Result::ok);
             failed = if is_gone == Some(true) { failed + 1 } else { 0 };
             // Back off if the probe got no result. The server counts unfinished handshakes, and blocks a host that
-            // causes too many of them.
+            // leaves too many handshakes unfinished.
             pause = if is_gone.is_some() { PROBE_INTERVAL } else { LONGEST_PAUSE.min(pause * 2) };
         }
     }

@@ -68,8 +68,8 @@ impl Address {
         self.connect_with_time_left(None).await
     }
 
-    /// Connects, and tries even a password that the server has refused before. `left` caps the random delay before a
-    /// new password is tried, but does not limit the login itself.
+    /// Connects, even if the server has refused the password before. `left` caps the random delay that precedes a login
+    /// with a new password. `left` does not limit the login itself.
     pub async fn connect_with_time_left(&self, left: Option<Duration>) -> Result<AsyncMysqlConnection, ConnectError> {
         self.passwords().forget_refusals();
         self.try_passwords(left).await
@@ -152,7 +152,7 @@ async fn connect_catching_panic(opts: Opts) -> mysql_async::Result<Conn> {
 }
 
 /// Runs `queries`, and fails if they take longer than [`RESPONSE_LIMIT`]. Without the limit, an unresponsive server or
-/// a locked table could block them forever.
+/// a locked table could block the queries forever.
 pub async fn with_response_limit<T>(queries: impl Future<Output = T>) -> Result<T, Failure> {
     timeout(RESPONSE_LIMIT, queries).await.map_err(|_| Failure::no_response())
 }

@@ -26,8 +26,8 @@ pub fn database_url(path: &Path) -> Result<String, Failure> {
                 }
                 parser.variables.insert(name, value);
             }
-            // The line is a comment, or uses a syntax that only Docker or systemd accepts. Rewind to its start, so that
-            // exactly this line is skipped below.
+            // The line is a comment, or uses a syntax that only Docker or systemd accepts. Rewind to the start of the
+            // line, so that exactly this line is skipped below.
             None => parser.rest = line,
         }
         parser.take_while(|c| c != '\n');
@@ -37,7 +37,8 @@ pub fn database_url(path: &Path) -> Result<String, Failure> {
     match &urls[..] {
         [] => Err(file.invalid("it has no valid line DATABASE_URL=…")),
         [url] => Ok(url.clone()),
-        // The file has conflicting URLs. Diesel would use the first and a shell the last, so refuse to choose.
+        // The file has conflicting URLs. Diesel would use the first URL, but a shell would use the last one, so refuse
+        // to choose.
         _ => Err(file.invalid("it sets DATABASE_URL twice; remove one")),
     }
 }

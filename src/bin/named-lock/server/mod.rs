@@ -3,7 +3,8 @@
 //! [`ServerOptions::address`] combines these sources into an [`Address`]:
 //!
 //! - The URL comes from `--url`, from an application's `.env` file (`env_file`), or from the variable `DATABASE_URL`.
-//!   The module `url` translates it for the driver, mysql_async, and `tls` handles its TLS parameters.
+//!   The module `url` translates the URL for the driver (mysql_async). The module `tls` handles the URL's TLS
+//!   parameters.
 //! - A MySQL option file (`option_file`) supplies the settings that the URL leaves out.
 //! - The operating system supplies the default user name and socket (`system`).
 //!
@@ -40,7 +41,7 @@ const NO_NODE: &str =
 #[derive(Args)]
 pub struct ServerOptions {
     /// The server's URL, such as mysql://user:password@host:3306/database. A password in this option is visible in
-    /// ps(1). To hide it, use DATABASE_URL, a file or --ask-password [env: DATABASE_URL]
+    /// ps(1). To hide the password, use DATABASE_URL, a file or --ask-password [env: DATABASE_URL]
     #[arg(long, help_heading = "Server")]
     url: Option<String>,
 
@@ -55,7 +56,7 @@ pub struct ServerOptions {
 #[derive(Args)]
 pub struct Credentials {
     /// A MySQL option file, such as ~/.my.cnf. Its client groups, such as `[client]`, supply the settings that the URL
-    /// leaves out, or the whole address if there is no URL
+    /// leaves out. If there is no URL, they supply the whole address
     #[arg(long, value_name = "FILE", help_heading = "Server")]
     defaults_file: Option<PathBuf>,
 
@@ -83,9 +84,10 @@ impl ServerOptions {
             None => self.url.clone().or_else(|| env::var("DATABASE_URL").ok()),
         };
         let defaults = self.credentials.defaults()?;
-        // Don't default to localhost, because each host could then lock on its own server and exclude no other host.
-        // The exception is an option file without a host, which means localhost for any MySQL client. That exception
-        // does not apply if the URL is empty, because an empty URL is more likely a variable that was not filled in.
+        // Don't default to localhost, because each machine could then use its own server, and its locks would not
+        // exclude other machines. The exception is an option file that names no host, because any MySQL client reads
+        // that file as meaning localhost. That exception does not apply if the URL is empty, because an empty URL is
+        // more likely a variable that was not filled in.
         let has_fallback = defaults.names_server() || (url.is_none() && self.credentials.defaults_file.is_some());
         let url = url.filter(|url| !url.is_empty() || self.env_file.is_some());
         if url.is_none() && !has_fallback {

@@ -80,7 +80,7 @@ impl ClientOptions {
         self.values.get(name).is_some_and(|value| !["0", "off", "false"].contains(&&*value.to_lowercase()))
     }
 
-    /// Reads one file, and the files that it includes. `is_for_clients` is whether the current group is one of the
+    /// Reads one file, and the files that it includes. `is_for_clients` says whether the current group is one of the
     /// [`GROUPS`].
     fn include(&mut self, path: &Path, mut is_for_clients: bool, depth: usize) -> Result<(), Failure> {
         let file = option_file(path);

@@ -14,15 +14,16 @@ type Password = Option<String>;
 
 /// Tracks which passwords the server has accepted and refused.
 ///
-/// A server may block an account after a few consecutive failed logins. So during a series of failures, a refused
-/// password is sent again only if the refusal may be due to the driver bug that the module `challenge` describes.
+/// A server may block an account after a few consecutive failed logins. So during a series of failures, we normally
+/// don't send a refused password again. The only exception is a refusal that may be due to the driver bug described in
+/// the module `challenge`.
 #[derive(Default)]
 pub struct Passwords {
     /// The path given to `--password-file`.
     pub file: Option<PathBuf>,
     pub plugin: Plugin,
-    /// The password of the last successful login. It is the fallback for when the password file has been updated, but
-    /// the server does not have the new password yet.
+    /// The password of the last successful login. We fall back to this password if the password file has a new
+    /// password that the server does not have yet.
     accepted: Password,
     /// The errors from the latest series of consecutive refused logins, grouped by password.
     refused: HashMap<Password, Vec<ConnectError>>,

@@ -37,8 +37,9 @@ pub struct Tls {
 }
 
 impl Tls {
-    /// Fills the gaps in the URL's settings (`self`) from an option file. The file can't weaken the mode that the URL
-    /// asks for. `url_ssl_opts` is the result of any mysql_async TLS parameters in the URL, such as `require_ssl`.
+    /// Adds an option file's settings where the URL's settings (`self`) have gaps. The file can't weaken the mode that
+    /// the URL asks for. `url_ssl_opts` is the result of any mysql_async TLS parameters in the URL, such as
+    /// `require_ssl`.
     pub fn or(self, file: Self, url_ssl_opts: Option<&SslOpts>) -> Self {
         let mode = self.mode.or(self.implied_mode(url_ssl_opts).max(file.mode));
         Self { mode, ca: self.ca.or(file.ca), cert: self.cert.or(file.cert), key: self.key.or(file.key) }
@@ -99,8 +100,8 @@ impl Tls {
 /// rustls no longer uses that word for a name mismatch, but its message quotes the expected host name. So we set the
 /// expected host name to `NotValidForName`, which makes the driver recognise the error.
 ///
-/// This is safe, because rustls checks the name only after it has verified the chain. If the driver stops looking for
-/// that word, or rustls stops quoting the expected name, the handshake fails.
+/// This workaround is safe, because rustls checks the name only after it has verified the chain. If the driver stops
+/// looking for `NotValidForName`, or rustls stops quoting the expected name, the handshake fails.
 ///
 /// We don't try the real host name first, because that would add a failed handshake to each invocation, and servers
 /// block a host after too many failed handshakes.

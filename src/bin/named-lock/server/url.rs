@@ -1,4 +1,5 @@
-//! Translates an application's database URL, as Diesel and `diesel-async` accept it, into options for mysql_async.
+//! Translates an application's database URL into options for mysql_async. The URL has the form that Diesel and
+//! `diesel-async` accept.
 
 use std::{
     collections::BTreeMap,
@@ -88,7 +89,8 @@ impl Address {
             .user(url_opts.user().or(defaults.get("user")).map(str::to_owned).or_else(system::user))
             .pass(url_opts.pass().or(defaults.get("password")))
             .db_name(url_opts.db_name().or(defaults.get("database")))
-            // Disable TLS on a Unix socket, where the driver would request TLS from the server and then not use it.
+            // Disable TLS on a Unix socket, because on a socket the driver would request TLS from the server and then
+            // not use TLS.
             .ssl_opts(tls.options(url_opts.ssl_opts())?.filter(|_| socket.is_none()))
             .socket(socket)
             // `diesel-async` sets the next two options in the same way on the connections that it opens.
