@@ -1,4 +1,4 @@
-//! Gives a section uniform access to its connection, and to the value that it passes to the closure.
+//! Gives a section uniform access to its connection, and to the value that the section passes to the closure.
 
 use std::ops::DerefMut;
 
@@ -28,7 +28,7 @@ impl<P: DerefMut<Target: Sized>> Access for P {
     }
 }
 
-/// Access to a connection inside a value of the application, as passed to `run_within`.
+/// Access to a connection inside the value that the application passes to `run_within`.
 pub(crate) struct Within<'a, O: ?Sized, G> {
     pub(crate) outer: &'a mut O,
     pub(crate) to_connection: G,

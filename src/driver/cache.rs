@@ -1,8 +1,8 @@
-//! Clears Diesel's statement cache, while preserving whether the application has enabled it.
+//! Clears Diesel's statement cache, and preserves the application's choice to enable or disable the cache.
 //!
 //! If a cached statement has failed and is executed again, libmariadb may hang forever, and libmysqlclient may repeat
 //! the old error. The only way to evict the statement is to disable the whole cache. Diesel does not report whether the
-//! cache was enabled, so we find that out with a *probe* of two statements before we disable it.
+//! cache is enabled. Before we disable the cache, we therefore determine its setting with a *probe* of two statements.
 
 use diesel::{
     connection::CacheSize,

@@ -44,8 +44,8 @@ pub(crate) trait Handle {
 
     /// Closes the socket if possible, and otherwise asks the server to kill the session.
     ///
-    /// The `KILL` is a weaker fallback for when no statement is prepared. It can't be sent while rows are arriving, and
-    /// the server does not read it while the session waits for a lock.
+    /// The `KILL` is a weaker fallback, which is needed if no statement is prepared. The `KILL` can't be sent while
+    /// rows are arriving, and the server does not read the `KILL` while the session waits for a lock.
     fn close_or_kill(&mut self) {
         self.close_socket();
         let _ = poll_once(unconstrained(self.conn().batch_execute(&kill_own())));
@@ -99,7 +99,7 @@ impl<P: Access<Target: AnyConnection>> Handle for Closable<P> {
     fn close_socket(&mut self) {
         if let Some(execute) = self.execute_without_values {
             block_socket_io();
-            // Execute twice, because the first call may only get as far as freeing an earlier, uncached statement.
+            // Execute twice, because the first call might stop after it has freed an earlier, uncached statement.
             execute(self.conn.connection(), self.bind_count);
             execute(self.conn.connection(), self.bind_count);
         }
@@ -139,7 +139,7 @@ impl<Q: QueryId> QueryId for WithoutValues<Q> {
 /// effect outside a runtime.
 ///
 /// A session that is waiting for a lock notices a closed socket only if no unread bytes precede the end of the stream.
-/// Even the closing alert of TLS would hide the end from the session.
+/// Even the alert that TLS sends on closing would keep the session from noticing the closed socket.
 fn block_socket_io() {
     const MORE_THAN_THE_BUDGET: usize = 1024;
     (0..MORE_THAN_THE_BUDGET).find(|_| poll_once(consume_budget()).is_pending());

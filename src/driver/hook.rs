@@ -1,4 +1,5 @@
-//! An `Instrumentation` hook that records whether a statement has failed. No query can find that out afterwards.
+//! An `Instrumentation` hook that records whether a statement has failed. A query can't detect such a failure
+//! afterwards.
 //!
 //! A connection has only one hook, and hooks can't be chained. So our hook is not installed if the application has set
 //! its own.

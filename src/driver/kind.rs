@@ -9,14 +9,14 @@ use std::any::type_name;
 use super::connection::AnyConnection;
 
 const POOLS: [&str; 4] = ["r2d2", "bb8", "deadpool", "mobc"];
-/// The crates whose pools, managers and connections discard a connection that is marked as broken. mobc is missing
-/// because it does not do so with diesel-async 0.9.
+/// The crates whose pools, managers and connections discard a connection that is marked as broken. mobc is not listed,
+/// because it does not discard such a connection when used with diesel-async 0.9.
 const CRATES_THAT_CLOSE_BROKEN: [&str; 6] = ["r2d2", "bb8", "deadpool", "diesel", "diesel_async", "diesel_named_lock"];
 
 /// What happens to a connection after it is marked as broken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Pooling {
-    /// The type names no known pool, so the application may keep using the connection.
+    /// The name of the connection's type contains no known pool, so the application may keep using the connection.
     Plain,
     /// The pool closes the connection.
     ClosesBroken,

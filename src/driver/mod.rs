@@ -10,8 +10,8 @@
 //! - On a blocking connection, a cached statement that has failed may hang or fail when it is executed again. `cache`
 //!   clears Diesel's statement cache to prevent that, and `hook` detects failures of the application's statements.
 //! - On an async connection, a dropped future leaves its response unread, and the next statement receives that
-//!   response. The driver detects this with a nonce and a time limit (`out_of_sync`, `idle_scope`), and `close` closes
-//!   the socket of a cancelled section.
+//!   response. The driver detects the mismatch with a nonce and a time limit (`out_of_sync`, `idle_scope`). `close`
+//!   closes the socket of a cancelled section.
 //!
 //! Both drivers use `retry` to retry failed statements and to read the server's error number. `connection` defines the
 //! public connection traits, and `access` lets a section reach a connection that is borrowed, owned or wrapped.
@@ -101,8 +101,8 @@ pub(crate) trait Driver<C> {
     /// Executes a statement that may wait for locks of other sessions, and returns the number of rows that it affects.
     async fn change<S: Sql>(conn: &mut C, statement: S) -> QueryResult<usize>;
 
-    /// Clears the statement cache. Call this after a cached statement has failed in `execute` or `change`, once its
-    /// error number has been read. Otherwise libmysqlclient would return the same error forever.
+    /// Clears the statement cache. If a cached statement has failed in `execute` or `change`, read its error number and
+    /// then call this method. Without this call, libmysqlclient would return the same error forever.
     fn clear_cache(_conn: &mut C) {}
 
     /// Clears the statement cache if a statement has failed since the last section, and starts to watch for failures.
@@ -136,7 +136,7 @@ pub(crate) trait Driver<C> {
     /// Makes Diesel believe that no transaction is open.
     fn set_no_transaction(conn: &mut C);
 
-    /// Marks the connection as broken, so that a pool closes it at check-in. This does no I/O, and no later statement
-    /// can undo it.
+    /// Marks the connection as broken, so that a pool closes it at check-in. This method does no I/O, and no later
+    /// statement can undo its effect.
     fn mark_broken(conn: &mut C);
 }

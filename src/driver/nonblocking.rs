@@ -30,8 +30,8 @@ use crate::statement::{
     session::{KillOwn, Ping, kill_own},
 };
 
-/// How long to wait after telling a session to kill itself. By then, the server has either received the `KILL` or never
-/// will.
+/// How long to wait after telling a session to kill itself. If the server has not received the `KILL` within this time,
+/// it never will.
 const KILL_LIMIT: Duration = Duration::from_secs(1);
 
 /// The async driver. Dropping one of its futures before the response has arrived leaves the connection [out of
@@ -174,8 +174,8 @@ fn read<'a, S: Statement, DB: NamedLockBackend>(row: &impl Row<'a, DB>) -> Query
 /// Awaits the response to a statement for at most `wait + limit`, where `wait` is how long the statement may wait for a
 /// lock.
 ///
-/// The time is split into two consecutive timeouts. If the process is suspended until after the first timeout, it still
-/// has the second one in which to read a response that arrived meanwhile.
+/// The time is split into two consecutive timeouts. If the process is suspended until the first timeout has expired, a
+/// response may arrive during the suspension. The second timeout gives the process time to read that response.
 async fn await_response<T>(
     wait: Duration,
     limit: Duration,

@@ -31,7 +31,8 @@ pub(crate) const READ_ONLY: [i32; 4] = [1036, 1290, 1836, 1874];
 /// Evaluates `$attempt` until it succeeds or `$policy` allows no further retry. The policy is a [`RetryOn`] or
 /// [`AnyError`].
 ///
-/// This is a macro because the futures of async callers would not be `Send` if it took a closure.
+/// This is a macro because a function would have to take a closure, and the futures of async callers would then not be
+/// `Send`.
 macro_rules! retry {
     ($driver:ident, $conn:expr, $policy:expr, $attempt:expr) => {{
         let mut attempts = $crate::driver::retry::Attempts::new();
@@ -54,7 +55,8 @@ pub(crate) use retry;
 pub(crate) enum RetryOn {
     /// `KILL QUERY` interrupted the statement. Any surrounding transaction is still open.
     QueryKilled,
-    /// The error number could not be read, because the query for it was also interrupted or the connection is gone.
+    /// The error number could not be read, because the connection is gone or the query for the number was also
+    /// interrupted.
     UnreadableError,
     /// The cause is unknown, because the session keeps no record of errors. Don't use this for a statement that depends
     /// on its transaction, since the error may have been a deadlock that ended the transaction.
@@ -104,8 +106,8 @@ async fn leave_read_only_server<D: Driver<C>, C>(conn: &mut C) {
     }
 }
 
-/// A policy that retries without looking at the error number. It suits idempotent statements that never wait, for which
-/// a retry is cheaper than reading the number.
+/// A policy that retries without looking at the error number. The policy suits idempotent statements that never wait.
+/// For such statements, a retry is cheaper than reading the number.
 struct AnyError;
 
 impl AnyError {
@@ -140,11 +142,11 @@ pub(crate) async fn batch_with_retry<D: Driver<C>, C>(conn: &mut C, sql: &str) -
 
 type Pauses = Map<Range<u32>, fn(u32) -> Duration>;
 
-/// Returns the pauses between the attempts to send one statement. They allow for 20 attempts within about 20 ms.
+/// Returns the pauses between the attempts to send one statement. The pauses allow for 20 attempts within about 20 ms.
 ///
 /// The pauses are needed because `KILL QUERY` may interrupt several statements in a row, and without pauses all
-/// attempts would be used up within 3 ms. A closed connection also takes the full 20 ms, because Diesel does not
-/// distinguish it from an interruption.
+/// attempts would be used up within 3 ms. The attempts on a closed connection also take the full 20 ms, because Diesel
+/// does not distinguish a closed connection from an interruption.
 pub(crate) fn pauses() -> Pauses {
     const ATTEMPTS: u32 = 20;
     const WITHOUT_PAUSE: u32 = 3;

@@ -15,7 +15,8 @@ use super::connection::AnyConnection;
 ///
 /// # Errors
 ///
-/// Returns `BrokenTransactionManager` if the connection is marked as broken, so that Diesel no longer knows the depth.
+/// Returns `BrokenTransactionManager` if the connection is marked as broken, because Diesel then no longer knows the
+/// depth.
 pub(crate) fn depth<C: AnyConnection>(conn: &mut C) -> QueryResult<u32> {
     let depth = depth_with_test(conn)?;
     Ok(depth - u32::from(is_in_test_transaction(conn)))
@@ -32,7 +33,7 @@ fn depth_with_test<C: AnyConnection>(conn: &mut C) -> QueryResult<u32> {
     Ok(depth.map_or(0, Into::into))
 }
 
-/// Tells Diesel that a transaction was begun or ended without its transaction manager.
+/// Tells Diesel that a transaction was begun or ended without Diesel's transaction manager.
 pub(super) fn change_depth<C: AnyConnection>(conn: &mut C, change: TransactionDepthChange) -> QueryResult<()> {
     C::TransactionManager::transaction_manager_status_mut(conn).transaction_state()?.change_transaction_depth(change)
 }
@@ -42,8 +43,8 @@ pub(crate) fn set_no_transaction<C: AnyConnection>(conn: &mut C) {
     *C::TransactionManager::transaction_manager_status_mut(conn) = TransactionManagerStatus::default();
 }
 
-/// Marks the connection as broken, so that a pool closes it at check-in. This does no I/O, and no later statement can
-/// undo it.
+/// Marks the connection as broken, so that a pool closes it at check-in. This function does no I/O, and no later
+/// statement can undo its effect.
 pub(crate) fn mark_broken<C: AnyConnection>(conn: &mut C) {
     C::TransactionManager::transaction_manager_status_mut(conn).set_in_error();
 }

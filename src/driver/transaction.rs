@@ -1,8 +1,8 @@
 //! Ends a transaction that Diesel does not know about. Raw SQL can begin such a transaction, and so can any statement
 //! if autocommit is off.
 //!
-//! These functions have no effect if no transaction is open. Their statements override `completion_type`, which could
-//! otherwise begin another transaction or end the session.
+//! These functions have no effect if no transaction is open. Their statements override `completion_type`, because that
+//! setting could make a commit or rollback begin another transaction or end the session.
 
 use diesel::{
     query_builder::{AstPass, QueryFragment, QueryId},
@@ -36,8 +36,10 @@ pub(crate) async fn commit<D: Driver<C>, C>(conn: &mut C) -> QueryResult<()> {
     if D::is_in_test_transaction(conn) { Ok(()) } else { D::change(conn, Commit).await.map(drop) }
 }
 
-/// Commits before a job or a fence sends its first query, when there is seldom anything to commit. Unlike
-/// [`commit`], this has a time limit on an async connection, so it detects a connection that is dead.
+/// Commits any open transaction before a job or a fence sends its first query. Usually there is nothing to commit at
+/// that point.
+///
+/// Unlike [`commit`], this function has a time limit on an async connection, and therefore detects a dead connection.
 pub(crate) async fn commit_first<D: Driver<C>, C>(conn: &mut C) -> Result<(), Failed> {
     if D::is_in_test_transaction(conn) {
         return Ok(());

@@ -89,8 +89,8 @@ pub enum NamedLockError {
         /// the lock was free again by then.
         ///
         /// If the timeout expired while the section was queued behind other threads of this process, the server is not
-        /// queried. The field then contains only the connection id of the section that holds the lock. It is `None` if
-        /// the section at the front of the queue was still waiting for the lock itself.
+        /// queried. The field then contains only the connection id of the section that holds the lock. The field is
+        /// `None` if the section at the front of the queue had not yet acquired the lock either.
         holder: Option<Box<SessionInfo>>,
     },
 
@@ -111,7 +111,8 @@ pub enum NamedLockError {
         in_queue: Duration,
         /// The pool's error.
         // The `r#` prefix stops `thiserror` from returning this field from `Error::source`, which would repeat the
-        // cause that the message already includes. Other errors whose message includes the cause do the same.
+        // cause that the message already includes. Other errors use the same prefix if their message includes the
+        // cause.
         r#source: Box<dyn Error + Send + Sync>,
     },
 
@@ -207,9 +208,9 @@ pub enum NamedLockError {
     /// and the section holds no lock.
     ///
     /// The usual cause is `KILL QUERY`, or a statement time limit of this session that is shorter than the timeout.
-    /// That time limit is typically MariaDB's `max_statement_time`. When MySQL's `max_execution_time` ends a wait,
-    /// the section normally resumes waiting. It fails with this error in rare cases, for example
-    /// if `max_error_count = 0` prevents the crate from reading error numbers, or if the wait has lasted 49 days.
+    /// That time limit is typically MariaDB's `max_statement_time`. When MySQL's `max_execution_time` ends a wait, the
+    /// section normally resumes waiting. The section fails with this error in rare cases, for example if
+    /// `max_error_count = 0` prevents the crate from reading error numbers, or if the wait has lasted 49 days.
     ///
     /// This error is also returned in the following cases, although its message names only the usual causes:
     ///
@@ -223,8 +224,8 @@ pub enum NamedLockError {
     )]
     #[non_exhaustive]
     Interrupted {
-        /// The name of the lock that the section was acquiring, or of its first lock if the idle limit could not be
-        /// applied.
+        /// The name of the lock that the section was acquiring. If the idle limit could not be applied, this is the
+        /// name of the section's first lock.
         name: LockName,
         /// How long the section had waited.
         waited: Duration,
@@ -261,14 +262,15 @@ pub enum NamedLockError {
         /// The error of the release or of the rollback. `None` if the server responded that the lock was not held, for
         /// example because the closure released the lock manually.
         source: Option<Diesel>,
-        /// The job's [idle limit](crate::NamedLock::idle_limit), if the job was not kept alive and its closure may
-        /// have left the connection idle for that long. Always `None` for a section that is not a job.
+        /// The job's [idle limit](crate::NamedLock::idle_limit). This field is set if the job was not kept alive and
+        /// the job's closure may have left the connection idle for as long as the limit. Always `None` for a section
+        /// that is not a job.
         idle_limit: Option<Duration>,
     },
 
-    /// The closure replaced the connection that held the lock with a different connection. If the original session
-    /// still held the lock, the crate tried to kill that session, unless an outer section has yet to release the lock.
-    /// The fields `ended` and `source` report the outcome.
+    /// The closure replaced the section's connection with a different connection. If the original session still held
+    /// the lock, the crate tried to kill that session. However, the crate does not kill the session if an outer section
+    /// has yet to release the lock. The fields `ended` and `source` report the outcome.
     #[error(
         "closure under named lock `{name}` replaced its connection: the lock was acquired on connection {expected}, but \
          this is connection {found}; {}; \
@@ -277,13 +279,15 @@ pub enum NamedLockError {
     )]
     #[non_exhaustive]
     ConnectionSwapped {
-        /// The name of the lock. If the section has several locks, this is the first lock that it tried to release.
+        /// The name of the lock. If the section has several locks, this is the first lock that the section tried to
+        /// release.
         name: LockName,
         /// The connection id of the session that held the lock.
         expected: ConnectionId,
         /// The connection id of the replacement session, which the closure left in place of the original.
         found: ConnectionId,
-        /// `true` if the original session was killed and a later check confirmed that it no longer held the lock.
+        /// `true` if the original session was killed and a later check confirmed that the session no longer held the
+        /// lock.
         ///
         /// If this field is `false` and `source` is `None`, the original session did not seem to hold the lock for
         /// this section. The possible reasons are that the session had lost the lock, that an outer section

@@ -11,7 +11,8 @@ pub(crate) fn held_by(holder: &Option<Box<SessionInfo>>) -> String {
     holder.as_ref().map_or_else(String::new, |holder| format!(", held by {holder}"))
 }
 
-/// Formats how long a section of a pool waited in the queue, for a connection, and on the server.
+/// Formats the three parts of the wait of a pool's section: the time in the queue, the wait for a connection, and the
+/// wait on the server.
 pub(crate) fn time_breakdown(waited: Duration, in_queue: Duration, in_checkout: Duration) -> String {
     if in_queue + in_checkout == Duration::ZERO {
         return String::new();

@@ -8,8 +8,8 @@ use super::{LockName, count_chars};
 /// The maximum number of slots in a family.
 pub(crate) const MAX_SLOTS: u32 = 64;
 
-/// The maximum number of characters in the name that a user gives to permits or a shared lock, such as `mail`. The
-/// limit leaves room for the longest suffix, `:permit#wait`.
+/// The maximum number of characters in a name, such as `mail`, that a user gives to permits or a shared lock. The limit
+/// leaves room for the longest suffix, `:permit#wait`.
 pub(crate) const MAX_NAME_CHARS: usize = LockName::MAX_CHARS - PERMIT.len() - "#".len() - TURNSTILE.len();
 
 const PERMIT: &str = ":permit";
@@ -80,8 +80,9 @@ impl Member {
     }
 }
 
-/// Parses a lock name that [`Member::name_in`] created into the user's name, the family's kind and the member. Also
-/// accepts the lower-case spelling in which MySQL lists locks. Returns `None` if the lock doesn't belong to a family.
+/// Splits a lock name into the user's name, the family's kind and the member. Accepts the names that
+/// [`Member::name_in`] creates, and also the lower-case spelling in which MySQL lists locks. Returns `None` if the lock
+/// doesn't belong to a family.
 pub(crate) fn parse_lock_name(lock: &str) -> Option<(LockName, FamilyKind, Member)> {
     let (family, member) = lock.rsplit_once('#')?;
     let member = match member {

@@ -268,7 +268,7 @@ fn check(name: &str) -> Result<(), InvalidName> {
 /// duplicates.
 ///
 /// The primary sort key ignores letter case. MySQL treats `Stock` and `stock` as one lock, so that lock must have the
-/// same position in the order however a section spells it.
+/// same position in the order, no matter how a section spells its name.
 pub(crate) fn in_locking_order(mut names: Vec<LockName>) -> Result<Vec<LockName>, InvalidName> {
     names.sort_by_cached_key(|name| (folded(name.as_str()), name.clone()));
     names.dedup();

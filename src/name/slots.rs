@@ -9,7 +9,7 @@ use super::{
     names::Names,
 };
 
-/// The names of the named locks that make up permits or a shared lock, and the number of slots that a section acquires.
+/// Lists the named locks that make up permits or a shared lock. Also specifies how many slots a section acquires.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Slots {
     pub(crate) kind: FamilyKind,
@@ -18,8 +18,8 @@ pub(crate) struct Slots {
     /// The name of the turnstile, followed by the names of the slots.
     names: Arc<[LockName]>,
     pub(crate) wanted: Wanted,
-    /// The name of the slot after the last slot. If a session holds this lock, another program was configured with a
-    /// larger number of slots.
+    /// The name that one additional slot would have. If a session holds the lock with this name, another program was
+    /// configured with a larger number of slots.
     pub(crate) beyond: LockName,
 }
 
@@ -59,9 +59,9 @@ impl Slots {
     /// Returns the names of the turnstile and all slots, in the order in which an exclusive section acquires them.
     ///
     /// The writer (exclusive holder) of a shared lock acquires the last slot first. Readers seldom hold that slot. So
-    /// if one session holds both the turnstile and the last slot, other readers can tell that it is a waiting writer
-    /// rather than a reader that is passing through the turnstile. The changed order can't cause a deadlock, because
-    /// the writer already holds the turnstile.
+    /// if one session holds both the turnstile and the last slot, readers can tell that this session is a waiting
+    /// writer, and not a reader that is passing through the turnstile. Acquiring the last slot first can't cause a
+    /// deadlock, because the writer already holds the turnstile.
     pub(crate) fn all_names(&self) -> Names {
         let mut names = self.names.to_vec();
         if self.kind == FamilyKind::Shared {

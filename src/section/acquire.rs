@@ -36,8 +36,8 @@ const MAX_NAMES_AFTER_DEADLINE: usize = 100;
 #[derive(Debug, Clone)]
 pub(crate) struct Request {
     pub(crate) deadline: Deadline,
-    /// How long the server waits for the first lock. Unlike the time that remains until `deadline`, this can be a
-    /// whole number of seconds, which is the kind of timeout that MySQL supports best.
+    /// How long the server waits for the first lock. Unlike the time that remains until `deadline`, this timeout can
+    /// be a whole number of seconds. MySQL supports whole seconds best.
     pub(crate) first_wait: Timeout,
     pub(crate) reentrant: bool,
     pub(crate) idle_limit: Option<IdleLimit>,
@@ -49,8 +49,8 @@ pub(crate) struct Request {
 impl Request {
     /// Returns whether this request must take its turn in a pool's in-process queue.
     ///
-    /// A request skips the queue if it is for a permit and does not wait, because a permit may be free even while
-    /// another caller is acquiring one.
+    /// A non-waiting request for a permit skips the queue, because one permit may be free even while another caller is
+    /// acquiring a permit.
     pub(crate) fn needs_queue(&self) -> bool {
         self.deadline.waits() || self.is_exclusive()
     }
@@ -94,8 +94,8 @@ impl LockTracker {
             self.kill::<D, C>(conn).await;
             self.in_doubt = false;
         }
-        // Release the locks that were acquired so far. The closure has not run, so it does not matter whether they were
-        // lost, only whether the connection is still usable.
+        // Release the locks that were acquired so far. The closure has not run, so it does not matter whether the locks
+        // were lost. All that matters is whether the connection is still usable.
         let was_in_doubt = self.in_doubt;
         let released = self.release::<D, C>(conn).await;
         // Behind a proxy, the locks may have been granted to another session, which may still hold them.
@@ -226,8 +226,8 @@ impl LockTracker {
         self.check_response::<D, C>(conn, response, deadline).await
     }
 
-    /// Returns `Ok` if `response` grants the next lock, and any locks that were requested with it, to the expected
-    /// session. Converts every other response to an error.
+    /// Returns `Ok` if `response` grants the requested locks to the expected session. The requested locks are the next
+    /// lock and any others in the same batch. Converts every other response to an error.
     pub(super) async fn check_response<D: Driver<C>, C>(
         &mut self,
         conn: &mut C,
@@ -239,8 +239,9 @@ impl LockTracker {
             Response::Granted(session) => {
                 let checked = self.check_session::<D, C>(conn, self.held, session);
                 if checked.is_err() {
-                    // A proxy has acquired the lock in another session, so kill that session. If the kill fails, the
-                    // session may still end when this connection, which is now marked as broken, is closed.
+                    // A proxy has sent the request to another session, which acquired the lock, so kill that session.
+                    // If the kill fails, that session may still end when this connection is closed. This connection is
+                    // already marked as broken.
                     let _ = kill_holder::<D, C>(conn, session, &name).await;
                 }
                 checked
@@ -259,7 +260,7 @@ impl LockTracker {
     }
 
     /// Records the session that holds the lock at `index`, and fails if the earlier locks are held by a different
-    /// session. That can happen because a proxy may send each statement to another session.
+    /// session. The sessions can differ because a proxy may send each statement to a different session.
     fn check_session<D: Driver<C>, C>(
         &mut self,
         conn: &mut C,
@@ -312,11 +313,13 @@ impl LockTracker {
         who_holds::<D, C>(conn, name).await.is_ok_and(|ownership| ownership.holder == Some(self.session))
     }
 
-    /// Finds out whether the session holds the lock that is in doubt after an acquire with no clear response.
+    /// Finds out whether the session holds a lock whose request got no clear response.
     ///
     /// If the session holds the lock and is known not to have held it before, the lock is recorded for release.
-    /// Otherwise a held lock may belong to an outer section, which would continue without its lock if we released it.
-    /// In that case the session is killed, which is safe for both sections.
+    ///
+    /// If the session holds the lock and may have held it before, the lock may belong to an outer section. Releasing
+    /// the lock would let that section continue unprotected. The session is therefore killed, which is safe for both
+    /// sections.
     pub(super) async fn resolve_doubt<D: Driver<C>, C>(&mut self, conn: &mut C) {
         match self.slots.clone() {
             Some(slots) => self.resolve_slots::<D, C>(conn, &slots).await,
@@ -336,7 +339,8 @@ impl LockTracker {
     }
 }
 
-/// Converts an error of the acquire to `Broken`, for use when the connection did not survive the error.
+/// Converts the error of a failed lock request to `Broken`. Use this function if the connection did not survive the
+/// error.
 fn into_broken(error: NamedLockError) -> NamedLockError {
     match error {
         NamedLockError::Deadlock { name, source } | NamedLockError::Interrupted { name, source, .. } => {

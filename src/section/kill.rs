@@ -1,4 +1,4 @@
-//! Kills the session that holds a lock, which is either this connection's own session or another one.
+//! Kills the session that holds a lock. That session may be this connection's own session or another one.
 
 use std::time::Duration;
 
@@ -17,7 +17,8 @@ use crate::{
 };
 
 /// Makes this connection's session kill itself, and marks the connection as broken. Soon afterwards, the server rolls
-/// back and frees the session's locks. A pool that keeps broken connections finds this one dead at its next checkout.
+/// back any open transaction and frees the session's locks. If a pool keeps broken connections, the pool finds this
+/// connection dead at the next checkout.
 ///
 /// Failures are not reported, because if the connection is gone, its session has ended or soon will.
 pub(crate) async fn kill_own<D: Driver<C>, C>(conn: &mut C) {
@@ -37,22 +38,22 @@ pub(crate) async fn kill_own<D: Driver<C>, C>(conn: &mut C) {
 
 /// Kills `session` if it holds the lock, and waits until it no longer holds the lock.
 ///
-/// Returns `false` if the session was not killed, because it released the lock first or did not appear to hold it. The
-/// holder is checked first because this connection may lead to another server, where an unrelated session has the same
-/// id.
+/// Returns `false` if no kill took place, because the session had already released the lock or did not appear to hold
+/// the lock. The holder is checked before the `KILL`, because this connection may lead to another server, where an
+/// unrelated session has the same id.
 ///
 /// # Errors
 ///
-/// Returns an error if the session keeps holding the lock. This function stops waiting after one second if the `KILL`
-/// is refused, because this account may not kill the session. It stops after ten seconds if the session is only slow to
-/// end.
+/// Returns an error if the session keeps holding the lock. If the `KILL` is refused because this account is not allowed
+/// to kill the session, this function stops waiting after one second. If the session is only slow to end, this function
+/// stops waiting after ten seconds.
 pub(crate) async fn kill_holder<D: Driver<C>, C>(
     conn: &mut C,
     session: ConnectionId,
     name: &LockName,
 ) -> QueryResult<bool> {
-    /// The pauses grow in steps of 1 ms up to these values, which gives totals of one second and ten seconds. Most
-    /// sessions are gone after the first pause.
+    /// The pauses grow in steps of 1 ms up to one of these two values. The pauses then add up to one second or ten
+    /// seconds, respectively. Most sessions are gone after the first pause.
     const LAST_PAUSE_IF_REFUSED: u64 = 44;
     const LAST_PAUSE: u64 = 140;
 
@@ -63,7 +64,7 @@ pub(crate) async fn kill_holder<D: Driver<C>, C>(
         }
         D::pause(Duration::from_millis(pause)).await;
         if who_holds::<D, C>(conn, name).await?.holder != Some(session) {
-            // Unless our `KILL` succeeded, the session has ended or released the lock by itself.
+            // If no `KILL` of ours has succeeded, the session has ended or released the lock without our help.
             return Ok(pause > 0 && killed.is_ok());
         }
         killed = match D::execute(conn, Kill(session)).await {

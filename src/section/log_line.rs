@@ -41,7 +41,7 @@ pub(crate) fn kept(tracker: &LockTracker, waited: Duration, held: Duration) {
     );
 }
 
-/// Logs the release of locks that were kept for a next section, after no waiter took them over.
+/// Logs that locks were released because no waiter took them over. The locks had been kept for the next section.
 pub(crate) fn hand_off_unclaimed(tracker: &LockTracker, released: &Result<(), NamedLockError>) {
     let (names, connection) = (tracker.names(), tracker.session().get());
     match released {

@@ -17,12 +17,12 @@ pub struct Section<T> {
     pub waited: Duration,
     /// The time from the grant of the lock until the server confirmed its release.
     pub held: Duration,
-    /// The error that was found at the end of the section, or `None` if the server confirmed that the session still
-    /// held the lock and released it.
+    /// The error that was found at the end of the section. `None` if the server confirmed that the session held the
+    /// lock to the end and then released the lock.
     ///
     /// [`Lost`](NamedLockError::Lost) and [`ConnectionSwapped`](NamedLockError::ConnectionSwapped) mean that the lock
     /// was lost. [`TransactionLeftOpen`](NamedLockError::TransactionLeftOpen) means that the lock was held to the end,
-    /// but that a transaction which the closure left open was rolled back.
+    /// but the closure left a transaction open. That transaction was rolled back.
     pub error: Option<NamedLockError>,
 }
 

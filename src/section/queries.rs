@@ -35,9 +35,9 @@ pub(crate) async fn roll_back_raw_sql<D: Driver<C>, C>(conn: &mut C) -> QueryRes
 
 /// Rolls back after a failed `COMMIT`.
 ///
-/// diesel-async considers the transaction ended after such a failure, but it is still open if the server refused the
-/// `COMMIT`. If the rollback fails as well, the session is killed, and the section reports that when it releases its
-/// lock.
+/// diesel-async considers the transaction ended after such a failure, but the transaction is still open if the server
+/// refused the `COMMIT`. If the rollback fails as well, the session is killed. The section then reports an error when
+/// it releases its lock.
 pub(crate) async fn roll_back_after_failed_commit<D: Driver<C>, C>(conn: &mut C) {
     let seems_ended = matches!(D::depth(conn), Ok(0)) && !D::is_in_test_transaction(conn);
     if seems_ended && roll_back_raw_sql::<D, C>(conn).await.is_err() {
@@ -47,8 +47,8 @@ pub(crate) async fn roll_back_after_failed_commit<D: Driver<C>, C>(conn: &mut C)
 
 /// Returns whether the session is inside a transaction, including one that raw SQL began.
 ///
-/// `reported` is the value of `@@in_transaction` from an earlier query. MySQL has no such variable, so for `None` this
-/// function sends a statement that fails inside a transaction.
+/// `reported` is the value of `@@in_transaction` from an earlier query. MySQL has no such variable, so `reported` is
+/// `None` there. This function then sends a test statement, which fails if a transaction is open.
 pub(super) async fn is_in_transaction<D: Driver<C>, C>(conn: &mut C, reported: Option<bool>) -> QueryResult<bool> {
     if let Some(is_inside) = reported {
         return Ok(is_inside);
@@ -111,14 +111,14 @@ pub(crate) async fn ping<D: Driver<C>, C>(conn: &mut C) -> QueryResult<()> {
     query_with_retry::<D, C, _>(conn, &Ping).await
 }
 
-/// Returns whether the server accepts writes. A read-only server is an error if `is_required` is set.
+/// Returns whether the server accepts writes. Returns an error if the server is read-only and `is_required` is set.
 ///
-/// This function sets `is_required` once it has seen the server accept writes, because a server that is read-only after
-/// that may be a demoted primary.
+/// This function sets `is_required` once it has seen the server accept writes, because a server that becomes read-only
+/// later may be a demoted primary.
 ///
-/// `innodb_read_only` changes only with a restart, and querying it each time would fill MariaDB's slow log. So if
-/// `was_checked` says that this session was checked before, the query that includes this variable on MariaDB is
-/// sent only to confirm that a read-only server has become writable.
+/// `innodb_read_only` changes only with a restart, and querying this variable each time would fill MariaDB's slow log.
+/// Set `was_checked` if this session was checked before. On MariaDB, the variable is then queried only to confirm that
+/// a read-only server has become writable.
 pub(crate) async fn is_writable<D: Driver<C>, C>(
     conn: &mut C,
     is_required: &AtomicBool,

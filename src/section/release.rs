@@ -124,11 +124,11 @@ impl LockTracker {
         }
     }
 
-    /// Asks the server whether a transaction is open and, if so, rolls it back and returns `true`.
+    /// Asks the server whether a transaction is open. If so, rolls the transaction back and returns `true`.
     ///
-    /// This is for cases in which Diesel can't tell: raw SQL may have begun a transaction, a `ROLLBACK` in the closure
-    /// has failed, or something else has marked the connection as broken. A connection that is marked as broken stays
-    /// marked.
+    /// Use this method if Diesel can't tell whether a transaction is open: raw SQL may have begun a transaction, a
+    /// `ROLLBACK` in the closure has failed, or something else has marked the connection as broken. A connection that
+    /// is marked as broken stays marked.
     async fn roll_back_unknown<D: Driver<C>, C>(&self, conn: &mut C) -> QueryResult<bool> {
         let is_open = self.is_in_transaction::<D, C>(conn).await?;
         if is_open {
@@ -155,8 +155,8 @@ impl LockTracker {
 
     /// Releases the lock at `index`, and kills the session if the server does not confirm the outcome.
     ///
-    /// Pass `was_released` if an earlier statement has released the lock once, and found that the session still held
-    /// it.
+    /// Set `was_released` if an earlier statement has released the lock once, but the session still held the lock
+    /// afterwards.
     pub(super) async fn release_held<D: Driver<C>, C>(
         &mut self,
         conn: &mut C,
@@ -178,8 +178,8 @@ impl LockTracker {
         }
     }
 
-    /// Releases the lock as many times as the session has acquired it. Returns the last response, and the error of the
-    /// first attempt if that attempt failed and a retry succeeded.
+    /// Releases the lock as many times as the session has acquired it. Returns the last response. If the first attempt
+    /// failed and a retry succeeded, also returns the error of the first attempt.
     ///
     /// An interruption by `KILL QUERY` does not mean that the lock was lost. If the retry finds the lock still held,
     /// the lock was held the whole time.
@@ -267,7 +267,8 @@ impl LockTracker {
             false => kill_holder::<D, C>(conn, self.session, self.name(index)).await,
         };
         if killed.is_err() {
-            // The original session could not be killed. Behind a proxy, it may end when this connection does.
+            // The original session could not be killed. Behind a proxy, that session may end when this connection is
+            // closed.
             kill_own::<D, C>(conn).await;
         }
         self.swapped(index, other, killed)

@@ -43,7 +43,7 @@ impl LockTracker {
                 let first = self.name(self.held);
                 match failed.number {
                     // The session's `max_execution_time` ended the statement before any grant. Report the first lock as
-                    // busy, so that the caller waits for it in a way that overrides this limit.
+                    // busy. The caller then waits for that lock with a statement that overrides the limit.
                     Some(MYSQL_TIME_LIMIT)
                         if deadline.waits() && matches!(holds_lock::<D, C>(conn, first).await, Ok(false)) =>
                     {

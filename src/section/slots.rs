@@ -35,12 +35,13 @@ use crate::{
     time::Deadline,
 };
 
-/// The shortest and the longest pause between two polls of the slots by the session that holds the turnstile.
+/// The shortest and the longest pause that the turnstile's holder makes between two polls of the slots.
 const FIRST_PAUSE: Duration = Duration::from_millis(1);
 const LONGEST_PAUSE: Duration = Duration::from_millis(50);
 
-/// The longest pause, in milliseconds, while a request that does not wait retries a busy turnstile. The pauses grow in
-/// steps of 1 ms and add up to one second, but the turnstile is usually free again after the first pause.
+/// The longest pause, in milliseconds, between two attempts of a non-waiting request to acquire a busy turnstile. The
+/// pauses grow in steps of 1 ms and add up to one second, but the turnstile is usually free again after the first
+/// pause.
 const LONGEST_TURNSTILE_PAUSE: u64 = 44;
 
 impl LockTracker {
@@ -96,11 +97,11 @@ impl LockTracker {
             if entered.response != Response::Busy {
                 break entered;
             }
-            // `Busy` also shows that the session holds neither the turnstile nor a slot. So any of these locks that it
-            // holds later were acquired by this section.
+            // `Busy` also shows that the session holds neither the turnstile nor a slot. So if the session holds any of
+            // these locks later, this section has acquired them.
             (self.was_not_held, self.session) = (true, entered.session);
-            // The turnstile may be busy only because another session is passing through it. A request that does not
-            // wait would then fail although a slot is free, so retry briefly while there is a free slot.
+            // The turnstile may be busy just for a moment, while another session passes through it. A non-waiting
+            // request would then fail although a slot is free, so retry briefly while there is a free slot.
             let Some(pause) = pauses.next().filter(|_| !deadline.waits()) else { break entered };
             match query_with_retry::<D, C, _>(conn, &IsAnyFree(slots)).await {
                 Ok(true) => D::pause(pause).await,
@@ -200,8 +201,8 @@ impl LockTracker {
         self.names = held.iter().cloned().chain([name]).collect::<Vec<_>>().into();
     }
 
-    /// Records that the next name, which is a slot, is now held. If `is_last` is set, the turnstile was released, so it
-    /// is removed from the names.
+    /// Records that the next name, which is a slot, is now held. If `is_last` is set, the turnstile has been released,
+    /// so this method also removes the turnstile from the names.
     fn record_slot(&mut self, slots: &Slots, is_last: bool) {
         self.held += 1;
         if is_last {
@@ -278,11 +279,12 @@ impl LockTracker {
         query_with_retry::<D, C, _>(conn, &FirstHeld { names, session: session.get() }).await
     }
 
-    /// Finds out which of the turnstile and the slots the session holds after a statement with no clear response.
+    /// Finds out whether the session holds the turnstile or any slots. Call this after a statement got no clear
+    /// response.
     ///
-    /// If the session is known to have held none of them before, the locks that it holds now are recorded for release.
-    /// Otherwise such locks may belong to an outer section, so the session is killed if it holds any, as in
-    /// [`resolve_doubt`](Self::resolve_doubt).
+    /// If the session is known to have held none of these locks before, the locks that it holds now are recorded for
+    /// release. Otherwise a lock that it holds may belong to an outer section. A session that holds any of the locks is
+    /// then killed, as in [`resolve_doubt`](Self::resolve_doubt).
     pub(super) async fn resolve_slots<D: Driver<C>, C>(&mut self, conn: &mut C, slots: &Slots) {
         let Ok(session) = who_am_i::<D, C>(conn).await else { return self.kill::<D, C>(conn).await };
         while !self.killed {

@@ -1,5 +1,5 @@
-//! Checks the protocol's invariants for every sequence of responses, errors, interruptions by `KILL QUERY` and panics,
-//! up to a fixed length.
+//! Checks the protocol's invariants for every sequence of events, up to a fixed length. An event is a response, an
+//! error, a panic, or an interruption by `KILL QUERY`.
 //!
 //! The main invariants are that no lock leaks, and that a section is `Ok` only if the server confirmed its release.
 
@@ -177,7 +177,7 @@ fn section(conn: &mut FakeConnection, case: Case, names: &Names, works: &[Work])
     let slots = case.slots.map(|wanted| slots::of_family(case.names.len() - 1, wanted));
     let Case { timeout, reentrant, .. } = case;
     // Each sequence is replayed from its start and must send the same statements, so elapsed time must not matter. A
-    // short timeout is therefore made to have expired already, and a long one to start in the future.
+    // short timeout therefore starts early enough to have expired already, and a long timeout starts in the future.
     let deadline = timeout.start_at(match timeout {
         Timeout::After(time) if time < Duration::from_millis(1) => Instant::now() - time,
         _ => Instant::now() + Duration::from_secs(86_400),
@@ -217,8 +217,10 @@ fn was_killed(conn: &FakeConnection) -> bool {
     conn.exchanges.contains(&Exchange::KillOwn)
 }
 
-/// Returns whether a session that could not be killed may hold the lock. That is accepted if the section reported the
-/// failed kill, or if the server reported a grant to that session.
+/// Returns whether another session, which the section could not kill, might still hold the lock.
+///
+/// The tests don't count the lock as leaked in two cases: the section reported that the kill failed, or the server
+/// reported that it granted the lock to the other session.
 fn may_be_held_elsewhere(trace: &Trace<'_>, outcome: &Outcome) -> bool {
     match outcome {
         Outcome::Ran(error) => matches!(error, Some(NamedLockError::ConnectionSwapped { source: Some(_), .. })),
@@ -328,8 +330,8 @@ fn for_any_responses_no_lock_leaks_and_ok_implies_a_confirmed_release() {
     assert!(run_all(Faults::Anything, depth, assert_invariants) > 80_000);
 }
 
-/// An interruption does get a healthy session killed if a statement acquires a lock and then fails. In that case, the
-/// section can't tell whether that lock belongs to an outer section.
+/// This test allows one exception. If a statement acquires a lock and is then interrupted, the section can't tell
+/// whether that lock belongs to an outer section. The section then kills the session, although the session is healthy.
 #[test]
 fn no_healthy_session_is_killed_because_statements_were_interrupted() {
     let count = run_all(
@@ -362,8 +364,8 @@ fn no_healthy_session_is_killed_because_statements_were_interrupted() {
             if was_killed(conn) || work == Some(Work::Unlocks) {
                 holders.extend(case.held_before().filter(|(_, holder)| *holder == OWN && holders.is_empty()));
             }
-            // If the response to the request was lost, the proxy's second session looks like an unrelated holder, so it
-            // may keep the lock.
+            // If the response to the request was lost, the proxy's second session looks like an unrelated holder. That
+            // session is therefore allowed to keep the lock.
             let proxied = Trace { name: case.proxied.unwrap_or_default(), exchanges: &conn.exchanges };
             if conn.exchanges.iter().any(|exchange| proxied.acquire_response(exchange) == Some(None)) {
                 return;

@@ -55,7 +55,8 @@ pub(crate) struct LockTracker {
     pub(super) killed: bool,
     /// Whether the release also rolls back a transaction that raw SQL has begun.
     pub(super) rolls_back_raw: bool,
-    /// Set only for a leader. While the flag is true, the locks count as lost if the server is read-only.
+    /// A flag that only a leader's tracker has. While the flag is true, the locks count as lost if the server is
+    /// read-only.
     needs_writable: Option<Arc<AtomicBool>>,
 }
 
@@ -132,7 +133,7 @@ impl LockTracker {
     }
 
     /// Returns whether the server confirms that this session holds every lock. On MariaDB, the session must also be
-    /// outside a transaction. After `false`, call [`release`](Self::release) to find out the reason.
+    /// outside a transaction. If the result is `false`, call [`release`](Self::release) to find out the reason.
     pub(crate) async fn is_confirmed<D: Driver<C>, C>(&self, conn: &mut C) -> bool {
         for name in self.names.as_slice() {
             match who_holds::<D, C>(conn, name).await {

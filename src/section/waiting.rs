@@ -58,8 +58,9 @@ async fn wait_once<D: Driver<C>, C>(
         Wait::Seconds(seconds) => {
             D::query_diagnosed(conn, &GetLock { name, seconds }).await.map(|response| (response, true))
         }
-        // MariaDB waits for the fractional timeout. MySQL can't, so it only tries once here and waits in a second
-        // statement below. A free lock thus takes one round trip on both servers.
+        // MariaDB waits for the fractional timeout. MySQL can't wait for a fraction of a second, so on MySQL this
+        // statement only tries once, and a second statement below does the waiting. A free lock thus takes one round
+        // trip on both servers.
         Wait::Millis(millis) => {
             D::query_diagnosed(conn, &GetLockOrTryOnce { name, seconds: f64::from(millis) / 1000.0 }).await
         }

@@ -20,7 +20,7 @@ pub(crate) enum Response {
     /// This session now holds the lock, and did not hold it before.
     Granted(ConnectionId),
     /// This session now holds the lock, but may have held it before. The statement can't tell, because the session has
-    /// set `pseudo_thread_id`, so that `CONNECTION_ID()` is not its real id.
+    /// set `pseudo_thread_id`. `CONNECTION_ID()` then does not return the session's real id.
     GrantedUnderPseudoId,
     /// This session already held the lock, so the statement did not acquire it again.
     HeldBefore(ConnectionId),
@@ -77,8 +77,9 @@ fn push_get_lock<'b, DB: NamedLockBackend>(out: &mut AstPass<'_, 'b, DB>, name: 
     push_name(out, name)
 }
 
-/// Pushes a column that is `CONNECTION_ID()` if that id holds the lock, and NULL otherwise. After a grant, NULL means
-/// that the session has set `pseudo_thread_id`. This column must come right after the one that acquires the lock.
+/// Pushes a column that is `CONNECTION_ID()` if the session with that id holds the lock, and NULL otherwise. After a
+/// grant, NULL means that the session has set `pseudo_thread_id`. This column must come right after the one that
+/// acquires the lock.
 pub(super) fn push_session<'b, DB: NamedLockBackend>(
     out: &mut AstPass<'_, 'b, DB>,
     name: &'b LockName,

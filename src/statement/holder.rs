@@ -78,8 +78,8 @@ pub(crate) struct ServerIncarnation {
     seen: u64,
 }
 
-/// The columns from which a [`ServerIncarnation`] is read. `UUID_SHORT()` contains the server's start time in seconds,
-/// above its lowest 24 bits (MySQL and MariaDB manuals, "Miscellaneous Functions").
+/// The columns from which a [`ServerIncarnation`] is read. `UUID_SHORT()` returns a number that contains the server's
+/// start time, in seconds, above the lowest 24 bits (MySQL and MariaDB manuals, "Miscellaneous Functions").
 pub(crate) const SERVER_INCARNATION: &str = "CAST(CONCAT_WS(' ', @@port, @@hostname) AS BINARY), (UUID_SHORT() >> 24) & 0xFFFFFFFF, \
                                      CAST(UNIX_TIMESTAMP(SYSDATE()) AS UNSIGNED)";
 
@@ -207,8 +207,8 @@ impl Process {
 
 /// Looks up a session in the process list, with as much detail as this account may see.
 ///
-/// The query always returns a row. All of its columns are NULL if the account needs the `PROCESS` privilege to see the
-/// session and lacks it, or if `KILL QUERY` interrupts the query.
+/// The query always returns a row. All columns are NULL if the account can't see the session because it lacks the
+/// `PROCESS` privilege. They are also NULL if `KILL QUERY` interrupts the query.
 pub(crate) struct DescribeSession {
     id: u64,
     list: ProcessList,

@@ -18,14 +18,14 @@ pub(crate) struct SelectWithNonce<'a, S> {
     pub(crate) nonce: u64,
 }
 
-/// Unused parameters that give our queries an unusual number of parameters.
+/// Extra placeholders, whose only purpose is to give our queries an unusual number of parameters.
 ///
-/// If a statement is cancelled while it is being prepared, mysql_async mistakes it for the next statement that it
-/// prepares. It then executes the cancelled statement with the new statement's values, unless the two have different
-/// numbers of parameters.
+/// If a statement is cancelled while it is being prepared, mysql_async confuses that statement with the next statement
+/// to be prepared. mysql_async then executes the cancelled statement with the new statement's values, unless the two
+/// have different numbers of parameters.
 ///
-/// With this padding, a release has 31 parameters and the query for a holder has 29. Both numbers are prime, so they
-/// can't match an `INSERT` of several rows and several columns.
+/// With this padding, a release has 31 parameters and the query for a holder has 29. Both numbers are prime, so neither
+/// can equal the number of parameters in an `INSERT` of several rows and several columns.
 const PADDING: &str = ", ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?";
 
 /// Returns a NULL for each parameter of the padding.

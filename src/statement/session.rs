@@ -31,8 +31,8 @@ impl Statement for Ping {
     fn read(&self, _: Self::Row) {}
 }
 
-/// A condition that is true if `read_only` is set. The variable is compared as text, because from MariaDB 12 on it is
-/// one of several words instead of a number.
+/// A condition that is true if `read_only` is set. The variable is compared as text, because in MariaDB 12 and later
+/// its value is one of several words instead of a number.
 const READ_ONLY_IS_SET: &str = "CAST(@@global.read_only AS CHAR) NOT IN ('0', 'OFF')";
 
 /// Pushes an expression that is 1 if the server refuses writes.
@@ -225,8 +225,8 @@ pub(crate) struct Leftovers {
 /// The last column is always 0 on MySQL. On MariaDB, it is 1 outside a transaction and 2 inside one.
 pub(crate) struct ReleaseAllLocks;
 
-/// Detects an open transaction on MySQL, by failing with error 1568 inside one (MySQL manual, "SET TRANSACTION
-/// Statement").
+/// Detects an open transaction on MySQL. The statement fails with error 1568 if a transaction is open (MySQL manual,
+/// "SET TRANSACTION Statement").
 ///
 /// Outside a transaction, the statement has no effect. It sets the isolation level of the next transaction to the
 /// session's level, which that transaction would use anyway.

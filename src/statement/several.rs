@@ -68,8 +68,8 @@ cached!(GetLocks<'_> => GetLocks<'static>);
 
 impl Statement for GetLocks<'_> {
     type Row = (Option<i64>, Option<u64>);
-    /// A count and a response, which applies to the first `count` locks. `Busy` has a count of 0, and means that the
-    /// first lock is not free.
+    /// The pair `(count, response)`. The response applies to the first `count` locks. `Busy` has a count of 0, and
+    /// means that the first lock is not free.
     type Response = (usize, acquire::Response);
 
     fn read(&self, (count, session): Self::Row) -> Self::Response {
@@ -98,7 +98,7 @@ const OTHER_SESSION: i64 = -1;
 
 impl ReleaseLocks<'_> {
     /// Pushes an expression that packs one bit per lock into a number, with the last lock in the lowest bit. The SQL
-    /// for each bit is the lock's name between the two strings of `column`.
+    /// for each bit consists of `column[0]`, the lock's name and `column[1]`.
     fn push_bits<'b, DB: NamedLockBackend>(
         &'b self,
         out: &mut AstPass<'_, 'b, DB>,

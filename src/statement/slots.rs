@@ -42,8 +42,8 @@ const HELD_BEFORE: i64 = -1;
 const BUSY: i64 = -2;
 const UNDER_PSEUDO_ID: i64 = -3;
 
-/// The factor by which a statement multiplies the number of the successful attempt if it could not release the
-/// turnstile. The factor exceeds the number of attempts, so the result is unambiguous.
+/// If a statement could not release the turnstile, it multiplies the number of its successful attempt by this factor.
+/// The factor exceeds every attempt's number, so the result is unambiguous.
 const WITHOUT_TURNSTILE: i64 = 1000;
 
 /// An execution time limit, in milliseconds, that is far longer than these statements need. Its purpose is to override
@@ -64,7 +64,7 @@ fn read(response: Option<i64>, slot: impl Fn(usize) -> Option<usize>) -> Respons
     }
 }
 
-/// Pushes the result for an attempt that has acquired its slot, which is the attempt's number counted from 1. If
+/// Pushes the result for an attempt that has acquired its slot. The result is the attempt's number, counted from 1. If
 /// `is_last` is set, the expression also releases the turnstile.
 fn push_acquired<'b, DB: NamedLockBackend>(
     out: &mut AstPass<'_, 'b, DB>,
@@ -113,8 +113,8 @@ pub(crate) struct Entered {
     pub(crate) response: Response,
     /// The value of `CONNECTION_ID()`.
     pub(crate) session: ConnectionId,
-    /// The holder of the slot after the last one. Only a program that is configured with more permits acquires that
-    /// slot.
+    /// The holder of the slot whose number is one higher than our last slot's. Only a program that is configured with
+    /// more permits acquires that slot.
     pub(crate) beyond: Option<ConnectionId>,
 }
 
@@ -166,9 +166,9 @@ impl<const SIZE: usize, const IS_LAST: bool> Statement for Enter<'_, SIZE, IS_LA
 
 /// Pauses, and then acquires the first free slot. Only the session that holds the turnstile may send this statement.
 ///
-/// On MariaDB, the pause is a wait for one of the slots, so it ends at once if that slot becomes free. `SLEEP` is also
-/// a poor choice there, because it may outlast a `KILL` by two seconds. MySQL can wait for a lock only in whole
-/// seconds, so it uses `SLEEP`.
+/// On MariaDB, the pause is a wait for one of the slots, so the pause ends at once if that slot becomes free. Another
+/// reason to avoid `SLEEP` on MariaDB is that a `SLEEP` may outlast a `KILL` by two seconds. On MySQL, the statement
+/// uses `SLEEP`, because MySQL can wait for a lock only in whole seconds.
 pub(crate) struct TakeSlot<'a> {
     pub(crate) slots: &'a Slots,
     /// The indexes of the slots that this session does not hold yet. MariaDB waits for the first of these slots.
@@ -325,6 +325,6 @@ impl Statement for CountHeld<'_> {
     }
 }
 
-// The SQL of these statements depends on the number of names, and for `TakeSlot` on `is_last`, so Diesel caches them by
-// their text. `FirstHeld` is not cached at all, because it is rarely used.
+// The SQL of these statements depends on the number of names, and the SQL of `TakeSlot` also depends on `is_last`.
+// Diesel therefore caches the statements by their text. `FirstHeld` is not cached at all, because it is rarely used.
 no_static_query_id!(TakeSlot<'_>, FirstHeld<'_>, IsAnyFree<'_>, CountHeld<'_>);

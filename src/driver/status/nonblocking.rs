@@ -50,8 +50,8 @@ pub(crate) fn set_no_transaction<C: AnyConnection>(conn: &mut C) {
     *status(conn) = TransactionManagerStatus::default();
 }
 
-/// Marks the connection as broken, so that a pool closes it and this crate refuses to use it. This does no I/O, and no
-/// later statement can undo it.
+/// Marks the connection as broken, so that a pool closes it and this crate refuses to use it. This function does no
+/// I/O, and no later statement can undo its effect.
 pub(crate) fn mark_broken<C: AnyConnection>(conn: &mut C) {
     status(conn).set_in_error();
 }

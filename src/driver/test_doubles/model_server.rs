@@ -141,8 +141,8 @@ fn release_locks(server: &mut Server, release: &ReleaseLocks<'_>) -> Vec<release
     release.names.iter().rev().map(|name| release_for(server, release.session, name)).collect()
 }
 
-/// Returns the forged responses for the release of a batch. Each one is either the same for all locks, or differs only
-/// for the first or the last lock.
+/// Returns the forged responses for the release of a batch. In each response, either all locks have the same result, or
+/// only the first or the last lock has a different result.
 fn several_releases(names: usize) -> Vec<Vec<release::Response>> {
     use release::Response::{HeldAgain, NotHeld, OtherSession, Released};
     let mixed = [NotHeld, HeldAgain].into_iter().flat_map(|other| [0, names - 1].map(|at| (at, other)));
@@ -179,7 +179,8 @@ fn release_for(server: &mut Server, session: u64, name: &LockName) -> release::R
 fn ownerships() -> Vec<LockOwnership> {
     let ids = [OWN, OTHER];
     let holders = [None, Some(OWN), Some(OTHER)];
-    // Never forge "no transaction", because a section can't detect an open transaction that the server denies.
+    // Never forge "no transaction", because a section can't detect an open transaction if the server reports that none
+    // is open.
     let of = |own_session| holders.map(|holder| LockOwnership { own_session, holder, in_transaction: Some(true) });
     ids.into_iter().flat_map(of).collect()
 }

@@ -73,14 +73,14 @@ fn no_healthy_session_is_killed_because_a_later_attempt_to_pass_the_turnstile_wa
     assert!(run_each(&[case], Faults::Interrupts { in_a_row: 12 }, |_| 6, check) > 100);
 }
 
-/// An interruption does get a healthy session killed if a statement acquires a slot and then fails, and the section
-/// can't tell whether that slot belongs to an outer section.
+/// This test allows one exception, in which a statement acquires a slot and is then interrupted. If the section can't
+/// tell whether that slot belongs to an outer section, it kills the session, although the session is healthy.
 #[test]
 fn no_healthy_session_is_killed_because_statements_for_slots_were_interrupted() {
     let check = |conn: &FakeConnection, case: Case, work: Option<Work>, outcome: &Outcome| {
         assert_slots(conn, case, work, outcome);
-        // The first statement finds out which locks the session already holds. If it is interrupted, that stays
-        // unknown.
+        // The first statement finds out which locks the session already holds. If that statement is interrupted, the
+        // section never gets this information.
         let first = conn.exchanges.iter().find(|exchange| **exchange != Exchange::Other);
         let first_was_interrupted = matches!(first, Some(Exchange::GetLock(_, None)));
         let is_exclusive = case.slots == Some(Wanted::All);

@@ -50,10 +50,12 @@ impl Trace<'_> {
         }
     }
 
-    /// Returns the lock whose holder shows whether the request at index `at` has left this lock held.
+    /// Returns the name of the lock to check in order to learn whether the request at index `at` has left `self.name`
+    /// held.
     ///
-    /// That is normally this lock itself. For a batch that got no clear response or was granted to a different session,
-    /// it is the first lock of the batch, because the rest can't have been granted without that one.
+    /// The result is normally `self.name`. If the request was a batch that got no clear response or was granted to a
+    /// different session, the result is the first lock of the batch. The other locks can't have been granted without
+    /// the first.
     fn deciding_lock(&self, at: usize) -> &str {
         let Exchange::GetLocks(names, response) = &self.exchanges[at] else { return self.name };
         let is_unclear = matches!(response, None | Some((_, acquire::Response::Unclear)));
@@ -62,9 +64,9 @@ impl Trace<'_> {
         if is_unclear || is_another { &names[0] } else { self.name }
     }
 
-    /// Returns whether the server confirmed that the lock is no longer held, after the last statement that may have
-    /// acquired it. The confirmation must be about the session that got the grant, or about this session if no grant
-    /// was seen.
+    /// Returns whether the server confirmed that the lock is no longer held. The confirmation must come after the last
+    /// statement that may have acquired the lock. It must also be about the session that got the grant, or about this
+    /// session if no grant was seen.
     pub(super) fn is_known_to_be_free(&self) -> bool {
         use acquire::Response::{Busy, Granted, GrantedUnderPseudoId, HeldBefore};
         let (mut free, mut holder, mut under_pseudo_id, mut granted_to) = (true, None, false, None);
