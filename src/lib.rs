@@ -78,8 +78,8 @@
 //! ```
 //!
 //! Call `tick` with a pooled connection, as in `tick(&mut pool.get()?)`. Don't change the parameter's type to
-//! `&mut MysqlConnection`, because the crate could then not see that the connection belongs to a pool. After a
-//! failover, the pool would keep its connection to the read-only server.
+//! `&mut MysqlConnection`, because the crate could then not see that the connection belongs to a pool. As a result, the
+//! pool would keep its connection to the read-only server after a failover.
 //!
 //! # Where to go next
 //!
@@ -110,9 +110,10 @@
 //!
 //! These features are disabled by default:
 //!
-//! * `async` provides the module `nonblocking`, which runs sections on the connections of `diesel-async`. If you use it
-//!   with `default-features = false`, neither a C library nor `r2d2` is linked.
-//! * `bb8` and `deadpool` enable `async`, and add support for guards and `NamedLockPool` on the pool of that name.
+//! * `async` provides the module `nonblocking`, which runs sections on the connections of `diesel-async`. If you use
+//!   this feature with `default-features = false`, neither a C library nor `r2d2` is linked.
+//! * `bb8` and `deadpool` enable `async`, and let you use guards and `NamedLockPool` with a bb8 or deadpool pool,
+//!   respectively.
 //! * `mariadb` adds support for `MariadbConnection` and `AsyncMariadbConnection`, and requires Diesel 2.4 or later. You
 //!   don't need this feature to use a `MysqlConnection` with a MariaDB server.
 //! * `migrations` provides the module `migration`, which runs Diesel's migrations in one process at a time. The module

@@ -3,13 +3,13 @@
 //! `crate::section` implements the protocol that acquires and releases locks. This module runs the user's closure
 //! between those two steps, and makes sure that the locks are freed if the closure panics or its future is dropped.
 //!
-//! * This file defines [`NamedLock`], which holds the names and options of a lock, and turns the options into a
-//!   `Request` for the protocol.
+//! * This file defines [`NamedLock`], which stores the names and options of a lock. `NamedLock` turns the options into
+//!   a `Request` for the protocol.
 //! * `blocking` and `nonblocking` contain the methods that run a section, on blocking and on async connections. Each
-//!   has an `ActiveSection` type, which represents a section between its acquire and its release. A method that takes a
+//!   has an `ActiveSection` type, which represents a section that currently holds its locks. A method that takes a
 //!   closure finishes the `ActiveSection` before it returns. A *guard* stores the `ActiveSection` together with its
 //!   connection, so the user decides when the section ends.
-//! * `watch` contains the state that keep-alive pings share with the code that needs to know whether a lock was lost.
+//! * `watch` records the results of keep-alive pings, so that other code can check whether a lock was lost.
 //! * `owned` lets a section own its connection instead of borrowing it.
 //!
 //! In this module, a *hook* is a Diesel `Instrumentation` that the application has installed on the connection. Diesel
@@ -56,8 +56,8 @@ use crate::{
 #[must_use = "a `NamedLock` locks nothing until it is run"]
 pub struct NamedLock {
     names: Names,
-    /// The underlying locks of a permit or a shared lock. If this is set, `names` holds only the name that identifies
-    /// this group of locks, which is not itself a lock on the server.
+    /// The underlying locks of a permit or a shared lock. If this field is set, `names` contains only the name of the
+    /// whole group of locks. That name is not itself a lock on the server.
     slots: Option<Arc<Slots>>,
     pub(crate) timeout: Timeout,
     pub(crate) reentrant: bool,
@@ -87,8 +87,8 @@ impl NamedLock {
         Ok(Self::of(Names::One(name.try_into().map_err(Into::into)?)))
     }
 
-    /// Creates a lock that can be stored in a `static`, where its name is checked at compile time. You can also set
-    /// options in the initializer of the `static`.
+    /// Creates a lock that can be stored in a `static`. In a `static`, the lock's name is checked at compile time. You
+    /// can also set options in the initializer of the `static`.
     ///
     /// ```
     /// use std::time::Duration;
@@ -112,11 +112,12 @@ impl NamedLock {
     /// are released. At the end of the section, the locks are released in reverse order. Duplicate names are ignored.
     ///
     /// Each batch of up to ten locks costs two round trips: one statement acquires the batch, and another releases it.
-    /// If a lock is not free, a separate statement waits for that lock, and the next batch starts after it.
+    /// If a lock is not free, a separate statement waits for that lock, and the next batch starts with the following
+    /// lock.
     ///
-    /// This method is meant for up to a few hundred names, because the server takes longer for each lock the more locks
-    /// the session holds. After the first 100 names, the timeout can expire even if all remaining locks are free (this
-    /// does not apply to a timeout of zero). Releasing the locks acquired so far then takes additional time.
+    /// This method is meant for up to a few hundred names, because each lock takes the server longer when the session
+    /// already holds more locks. After the first 100 names, the timeout can expire even if all remaining locks are free
+    /// (this does not apply to a timeout of zero). Releasing the locks acquired so far then takes additional time.
     ///
     /// ```no_run
     /// # use diesel::{MysqlConnection, prelude::*};
@@ -147,7 +148,8 @@ impl NamedLock {
         Self { names, slots: None, timeout, reentrant: false, idle_limit: None, prepares_transaction: false }
     }
 
-    /// Creates the lock for a permit or a shared lock, which acquires some or all of `slots`.
+    /// Creates the `NamedLock` that represents a permit or a shared lock. A section that uses it acquires some or all
+    /// of `slots`.
     pub(crate) fn of_slots(slots: Slots) -> Self {
         let names = Names::One(slots.family.clone());
         Self { slots: Some(slots.into()), ..Self::of(names) }
@@ -161,13 +163,13 @@ impl NamedLock {
     /// With a timeout of zero, the section tries to acquire the lock once and does not wait. A timeout of more than 31
     /// years is the same as [`wait_forever`](Self::wait_forever).
     ///
-    /// The time that the server waits is rounded up to a whole millisecond, or to a whole second if it is above 49
-    /// days. If the wait takes several statements, each later statement waits only for the time that is left.
+    /// The time that the server waits is rounded up to a whole millisecond. A time above 49 days is rounded up to a
+    /// whole second. If the wait takes several statements, each later statement waits only for the time that is left.
     ///
-    /// MySQL's `max_execution_time` normally does not shorten the timeout. If that limit interrupts a wait whose
-    /// timeout is a whole number of seconds, the crate sends a second statement that waits for the remaining time. The
-    /// session then queues behind any sessions that have started to wait in the meantime. In rare cases, for example if
-    /// `max_error_count` is 0, the section fails with [`NamedLockError::Interrupted`] instead.
+    /// MySQL's `max_execution_time` normally does not shorten the timeout. That limit can interrupt a wait whose
+    /// timeout is a whole number of seconds, but the crate then sends a second statement that waits for the remaining
+    /// time. That statement queues behind any sessions that have started to wait in the meantime. In rare cases, for
+    /// example if `max_error_count` is 0, the section fails with [`NamedLockError::Interrupted`] instead.
     ///
     /// MariaDB's `max_statement_time` does interrupt a wait that lasts longer than that limit. The section then fails
     /// with [`NamedLockError::Interrupted`].
@@ -204,10 +206,10 @@ impl NamedLock {
 
     /// Makes a section wait for the lock without a timeout.
     ///
-    /// The wait ends only if the lock is granted, the server detects a deadlock, the wait is killed with `KILL`, the
-    /// connection is lost, or the session's time limit for statements expires. An expired time limit is reported as
-    /// [`NamedLockError::Interrupted`]. On MariaDB, that limit is `max_statement_time`. On MySQL, it is
-    /// `max_execution_time`, which normally does not end the wait before 49 days have passed.
+    /// The wait normally ends when the lock is granted. The only other things that end it are a deadlock that the
+    /// server detects, a `KILL`, a lost connection, and the session's time limit for statements. If that time limit
+    /// expires, the section fails with [`NamedLockError::Interrupted`]. On MariaDB, that limit is `max_statement_time`.
+    /// On MySQL, it is `max_execution_time`, which normally does not end the wait before 49 days have passed.
     ///
     /// ```
     /// # use diesel_named_lock::NamedLock;
@@ -223,12 +225,13 @@ impl NamedLock {
     /// option, the inner section fails with [`NamedLockError::AlreadyHeld`].
     ///
     /// The inner section runs under the outer section's lock, so it neither waits for the lock nor releases it. When
-    /// the inner section ends, it checks that the lock is still held. The same applies if you acquired the lock on this
-    /// session with your own `GET_LOCK` statement: the lock stays held after the section.
+    /// the inner section ends, it checks that the lock is still held. A section behaves in the same way if you have
+    /// acquired the lock on this session with your own `GET_LOCK` statement. The lock then stays held after the
+    /// section.
     ///
     /// A re-entrant section may also start inside a transaction, provided that the session already holds all of the
     /// section's locks. The section neither commits nor rolls back that transaction. If you start the section with
-    /// [`run_transaction`](Self::run_transaction), it uses a savepoint.
+    /// [`run_transaction`](Self::run_transaction), the closure runs inside a savepoint.
     ///
     /// This option costs one extra round trip, to check whether the session already holds the lock. If the section has
     /// several locks, they are checked and acquired one at a time.
@@ -254,8 +257,8 @@ impl NamedLock {
     ///
     /// By default there is no idle limit, so the session's own timeouts apply.
     ///
-    /// The idle limit bounds how long a host keeps its locks after it has lost its power or its network. It also bounds
-    /// how long a batch of statements can hang after `KILL QUERY` has interrupted the batch.
+    /// The idle limit bounds how long a host's locks stay held after a power failure or a network failure on that host.
+    /// It also bounds how long a batch of statements can hang after `KILL QUERY` has interrupted the batch.
     ///
     /// **A healthy closure also loses its lock if it sends no statement for this long.** See
     /// [The idle limit](crate::docs::guards#the-idle-limit) for how to prevent that.

@@ -2,8 +2,8 @@
 
 use std::ops::{Deref, DerefMut};
 
-/// A connection that a section owns. It dereferences to the connection like `&mut C` does, so the same code can work
-/// with owned and borrowed connections.
+/// A wrapper for a connection that a section owns. The wrapper dereferences to the connection like `&mut C` does, so
+/// the same code can work with owned and borrowed connections.
 pub(crate) struct Owned<C>(pub(crate) C);
 
 impl<C> Deref for Owned<C> {

@@ -39,7 +39,7 @@ pub struct Watch {
     last_success_nanos: AtomicU64,
     /// The lock counts as lost if no ping has succeeded for this long.
     max_silence: Duration,
-    /// The callback to run when the lock is lost. The mutex is also the one that `loss_signal` waits on.
+    /// The callback to run when the lock is lost. This mutex is also used with the condition variable `loss_signal`.
     on_loss: Mutex<Option<Callback>>,
     loss_signal: Condvar,
     /// The name under which the watched lock or job appears in log messages.
@@ -47,8 +47,9 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Creates a watch that measures silence from `start`. Where possible, pass a time before the session's latest
-    /// response. Otherwise, the watch underestimates how long the session has been idle, until a ping succeeds.
+    /// Creates a watch that measures silence from `start`. Where possible, `start` should be earlier than the session's
+    /// latest response. With a later `start`, the watch underestimates the session's idle time until the first ping
+    /// succeeds.
     pub(crate) fn new(start: Instant, max_silence: Duration, name: String) -> Self {
         let (lost_at, last_success_nanos) = (OnceLock::new(), 0.into());
         Self {
@@ -64,10 +65,10 @@ impl Watch {
 
     /// Returns whether the lock counts as lost. That happens in two cases:
     ///
-    /// * A ping has failed, including its retries. This normally means that the session has ended, which frees its
+    /// * A ping and all of its retries have failed. This normally means that the session has ended, which frees its
     ///   locks.
-    /// * No ping has succeeded for so long that the server may have closed the session. This check applies to jobs, and
-    ///   to async sections that have an idle limit. The blocking
+    /// * The last successful ping was so long ago that the server may have closed the session. This check applies to
+    ///   jobs, and to async sections that have an idle limit. The blocking
     ///   [`keep_alive_while`](crate::NamedLockExt::keep_alive_while) does not make this check.
     ///
     /// Once this method has returned `true`, it always returns `true`. You should then stop computing, because the
@@ -134,16 +135,17 @@ impl Watch {
         }
     }
 
-    /// Calls `ping` every `interval`, until the lock is lost or `stop_receiver` receives a message or is disconnected.
-    /// Returns the message, if one was received. `ping` must return whether the session still holds the lock.
+    /// Calls `ping` every `interval` until the lock is lost. Also stops when `stop_receiver` receives a message or is
+    /// disconnected. Returns the message, if one was received. `ping` must return whether the session still holds the
+    /// lock.
     pub(crate) fn ping_while<M, E: Display>(
         &self,
         interval: Duration,
         stop_receiver: &Receiver<M>,
         mut ping: impl FnMut() -> Result<bool, E>,
     ) -> Option<M> {
-        // Mark the lock as lost unless the loop is stopped normally. That includes a panic of `ping`, because no
-        // further pings would be sent.
+        // Mark the lock as lost unless the loop is stopped normally. Even a panic in `ping` counts as a loss, because
+        // no further pings would be sent.
         let mark_lost_on_drop = scopeguard::guard((), |()| self.mark_lost());
         let message = loop {
             let sent = self.elapsed();
@@ -203,8 +205,8 @@ impl Watch {
         }
     }
 
-    /// Runs `callback`, and logs a panic instead of propagating it. The thread may already be unwinding from another
-    /// panic, and a second one would then abort the process.
+    /// Runs `callback`. If the callback panics, logs the panic instead of propagating it. The thread may already be
+    /// unwinding from another panic, and a second one would then abort the process.
     fn run_callback(&self, callback: Callback) {
         if catch_unwind(AssertUnwindSafe(callback)).is_err() {
             warn!(target: TARGET, "{}: the callback on the loss of the lock panicked", self.name);

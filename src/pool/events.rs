@@ -43,12 +43,12 @@ pub trait HandleLockEvent: fmt::Debug + Send + Sync + 'static {
     /// [`handle_held`](Self::handle_held) or [`handle_lost`](Self::handle_lost).
     fn handle_handed_off(&self, event: HandedOffEvent<'_>) {}
 
-    /// Called when a section did not get its lock in time, so that its closure did not run. For `try_with_named_lock`,
-    /// this means that the lock was not free.
+    /// Called when a section did not get its lock in time, and therefore did not run its closure. For
+    /// `try_with_named_lock`, this means that the lock was not free.
     fn handle_timed_out(&self, event: TimedOutEvent<'_>) {}
 
-    /// Called instead of [`handle_held`](Self::handle_held) when a section has run its closure, but has lost its lock
-    /// or a transaction.
+    /// Called instead of [`handle_held`](Self::handle_held) when a section has run its closure, but has lost its lock.
+    /// Also called instead of `handle_held` when the closure left a transaction open, which was then rolled back.
     fn handle_lost(&self, event: LostEvent<'_>) {}
 }
 
@@ -122,8 +122,8 @@ pub struct HandedOffEvent<'a> {
 pub struct TimedOutEvent<'a> {
     /// The section's locks.
     pub names: &'a [LockName],
-    /// The error that the caller gets, or would get if it had not used a `try_` method. This is either
-    /// [`Timeout`](NamedLockError::Timeout), which reports where the time was spent, or
+    /// The error that the caller gets. For a `try_` method, this is the error that the caller would have got without
+    /// `try_`. The error is either [`Timeout`](NamedLockError::Timeout), which reports where the time was spent, or
     /// [`NoConnection`](NamedLockError::NoConnection).
     pub error: &'a NamedLockError,
 }

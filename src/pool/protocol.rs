@@ -79,7 +79,7 @@ pub(crate) fn checkout_limit(deadline: Deadline, pool_timeout: Duration) -> Dura
 }
 
 /// Returns the error for a section that timed out in the in-process queue. `holder` is the id of the session that holds
-/// the lock for the section at the front of the queue.
+/// the lock. That session belongs to the section at the front of the queue.
 pub(crate) fn timed_out_in_queue(name: &LockName, deadline: Deadline, holder: Option<u64>) -> NamedLockError {
     let waited = deadline.elapsed();
     NamedLockError::Timeout {

@@ -1,10 +1,10 @@
-//! The bookkeeping for group confirmation, in which a section hands off its lock first, and then waits for proof that
-//! the lock was held until the section's end. This file is model-checked by `tests/models/queue`.
+//! Keeps the state for group confirmation. With group confirmation, a section hands off its lock first, and then waits
+//! for proof that the lock was held until the section's end. This file is model-checked by `tests/models/queue`.
 //!
-//! While a lock is handed off from section to section, it stays with one session, which acquired it only once. If the
-//! server reports that this session holds the lock, the session must therefore have held the lock ever since the grant.
-//! So one response proves that all earlier sections held the lock until they ended. We say that the response *confirms*
-//! their hand-offs.
+//! While a lock is handed off from section to section, the lock stays with one session, and that session has acquired
+//! the lock only once. If the server reports that this session holds the lock, the session must therefore have held the
+//! lock ever since the grant. So one response proves that all earlier sections held the lock until they ended. We say
+//! that the response *confirms* their hand-offs.
 
 use super::sync::{Arc, Condvar, Deadline, Mutex, MutexGuard, lock, wait};
 
@@ -14,7 +14,8 @@ use super::sync::{Arc, Condvar, Deadline, Mutex, MutexGuard, lock, wait};
 /// `S` identifies the session that holds the lock.
 pub(crate) struct Group<S>(Arc<Shared<S>>);
 
-/// The handle with which a section that has handed off its lock waits for the proof.
+/// A section's membership in a `Group`. After handing off its lock, the section uses this handle to wait for proof that
+/// the lock was held.
 pub(crate) struct Member<S> {
     group: Arc<Shared<S>>,
     /// This member's position in the order in which the members joined the group, starting at 1.
@@ -59,15 +60,15 @@ impl<S> Group<S> {
     }
 
     /// Marks all hand-offs so far as confirmed. Call this when the server has confirmed that the session holds the
-    /// lock, or that the session held the lock until it was released.
+    /// lock, or that the session held the lock until the release.
     pub(crate) fn prove(&self) {
         let state = lock(&self.0.state);
         let joined = state.joined;
         self.0.prove(state, joined);
     }
 
-    /// Records that the lock is about to be released, so that a member that finds the lock free does not report it as
-    /// lost.
+    /// Records that the lock is about to be released. From then on, a member that finds the lock free does not report a
+    /// loss.
     pub(crate) fn announce_release(&self) {
         lock(&self.0.state).is_releasing = true;
     }
@@ -115,16 +116,16 @@ impl<S> Member<S> {
         }
     }
 
-    /// Marks the hand-offs of this member and of all earlier members as confirmed. Call this when a query that was sent
-    /// after the end of this member's section shows that the session holds the lock.
+    /// Marks the hand-offs of this member and of all earlier members as confirmed. Call this when a query shows that
+    /// the session holds the lock. The query must have been sent after this member's section ended.
     ///
     /// Does nothing once the group has ended, because the session may have acquired the lock again since then.
     pub(crate) fn prove(&self) {
         self.group.prove(lock(&self.group.state), self.number);
     }
 
-    /// Ends the group because the lock is lost. Call this when a query that was sent after the end of this member's
-    /// section shows that the session does not hold the lock.
+    /// Ends the group because the lock is lost. Call this when a query shows that the session does not hold the lock.
+    /// The query must have been sent after this member's section ended.
     ///
     /// Does nothing if a release was announced, because the lock may then be free without having been lost.
     pub(crate) fn disprove(&self) {

@@ -23,7 +23,7 @@ pub(crate) trait WaiterKind {
     fn wake(notifier: &Self::Notifier);
 }
 
-/// The kind of waiter that is a thread, which blocks on a condition variable.
+/// The `WaiterKind` for threads. A waiting thread blocks on a condition variable.
 pub(crate) struct Threads;
 
 impl WaiterKind for Threads {
@@ -36,7 +36,8 @@ impl WaiterKind for Threads {
 }
 
 struct Lines<K, H, W: WaiterKind> {
-    /// The line of each key whose turn currently has an owner. Each thread appears in a line at most once.
+    /// The lines, by key. A key has a line only while its turn has an owner. Each thread appears in a line at most
+    /// once.
     by_key: HashMap<K, Line<H, W>>,
     /// The most recently issued ticket. Tickets increase, so they order the waiters and distinguish a turn from later
     /// turns for the same key.
@@ -45,7 +46,7 @@ struct Lines<K, H, W: WaiterKind> {
 
 /// The current turn for one key, and the waiters that queue for the next turns.
 struct Line<H, W: WaiterKind> {
-    /// The thread that owns the turn. `None` if the turn was detached, so that it may move between threads.
+    /// The thread that owns the turn. `None` if the turn was detached, which lets the turn move between threads.
     owner: Option<W::Id>,
     /// The ticket of the current turn.
     ticket: u64,
@@ -100,8 +101,8 @@ impl<K: Eq + Hash + Clone, H> Queue<K, H> {
             lines = guard;
             lines.end_expired_turn(key);
             let line = lines.line(key);
-            // Check for the turn before the timeout. A thread that was given the turn at the last moment already owns
-            // it, and must either use it or pass it on.
+            // Check whether this thread has the turn before checking for a timeout. A thread that was given the turn at
+            // the last moment already owns it, and must either use it or pass it on.
             if line.ticket == ticket {
                 return Ok((Turn::new(self, key, ticket), line.hand_off.take()));
             }
@@ -136,8 +137,8 @@ impl<K: Eq + Hash + Clone, H, W: WaiterKind> Queue<K, H, W> {
         Err(Entry { queue: self.clone(), key: key.clone(), ticket, has_left: false })
     }
 
-    /// Returns the id of the session that holds the lock in the current turn for `key`, if the turn's owner has
-    /// recorded one.
+    /// Returns the id of the session that holds the lock for `key`, if the owner of the current turn has recorded that
+    /// id.
     pub(crate) fn holder(&self, key: &K) -> Option<u64> {
         lock(&self.0).by_key.get(key)?.holder
     }
@@ -213,8 +214,8 @@ impl<K: Eq + Hash + Clone, H, W: WaiterKind> Lines<K, H, W> {
         Some(next.notifier)
     }
 
-    /// Returns an error if the thread `me` would wait for itself, directly or through other threads, by joining the
-    /// line for `key`.
+    /// Returns an error if joining the line for `key` would make the thread `me` wait for itself, directly or through
+    /// other threads.
     fn check_for_deadlock(&mut self, key: &K, me: W::Id) -> Result<(), NoTurn> {
         let mut blocker = self.line(key).owner;
         if blocker == Some(me) {
@@ -309,8 +310,8 @@ impl<K: Eq + Hash + Clone, H, W: WaiterKind> Turn<K, H, W> {
         Self { queue: queue.clone(), key: key.clone(), ticket, ended: false }
     }
 
-    /// Detaches the turn from its thread, so that it may move between threads. Deadlock detection ignores a detached
-    /// turn.
+    /// Detaches the turn from its thread, so that the turn may move between threads. Deadlock detection ignores a
+    /// detached turn.
     pub(crate) fn detach(&self) {
         self.with_line(|line| line.owner = None);
     }

@@ -1,14 +1,14 @@
 //! The in-process queue, in which the threads or tasks of one process wait for the same lock.
 //!
 //! The queue lets only one caller at a time wait for a lock on the server, so that the other callers need no connection
-//! while they wait. Pools and quorums use it. It does no I/O, and it is not what guarantees mutual exclusion: the
-//! server still decides who holds a lock.
+//! while they wait. Pools and quorums use the queue. The queue does no I/O. Mutual exclusion does not depend on the
+//! queue, because the server still decides who holds a lock.
 //!
 //! # Terms
 //!
 //! * A *line* is the first-come, first-served list of the waiters for one key. The key is a lock's name.
 //! * The *turn* is the right to acquire and hold the lock. In each line, one thread or task has the turn, and is called
-//!   its *owner*. When the owner drops its `Turn`, the first waiter becomes the owner.
+//!   the turn's *owner*. When the owner drops its `Turn`, the first waiter becomes the owner.
 //! * A *ticket* is a number that each caller gets on arrival. It identifies the waiter, and later the waiter's turn.
 //! * A *hand-off* is a value that the owner passes to the next waiter together with the turn. Pools pass a connection
 //!   whose session still holds the lock.

@@ -17,7 +17,7 @@ pub(super) fn has_passed(deadline: Deadline) -> bool {
     deadline.is_some_and(|deadline| deadline <= Instant::now())
 }
 
-/// Waits on `condvar`, and returns the guard together with whether the deadline has passed.
+/// Waits on `condvar`. Returns the guard, and a flag that is `true` if the deadline has passed.
 ///
 /// The wait lasts at most one second. Waiters are not notified when a turn expires, so they have to wake up
 /// periodically to check for that.

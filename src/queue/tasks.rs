@@ -1,4 +1,4 @@
-//! Waiting in the queue from an async task.
+//! Lets an async task wait in the queue.
 
 use std::{hash::Hash, sync::Arc};
 
@@ -7,11 +7,10 @@ use tokio::{sync::Notify, time::timeout_at};
 use super::line::{Queue, Turn, WaiterKind};
 use crate::time::Deadline;
 
-/// The kind of waiter that is an async task. A task awaits its turn, and leaves the line if its future is dropped.
+/// The `WaiterKind` for async tasks. A task awaits its turn, and leaves the line if its future is dropped.
 ///
-/// A task may run several sections concurrently, so a task that waits for a turn that it already owns is not
-/// necessarily deadlocked. The queue therefore does not track which task a waiter belongs to, and detects no deadlocks
-/// among tasks.
+/// A task may run several sections concurrently, so it can wait for a turn that it already owns without being
+/// deadlocked. The queue therefore does not track which task a waiter belongs to, and detects no deadlocks among tasks.
 pub(crate) struct Tasks;
 
 impl WaiterKind for Tasks {

@@ -17,8 +17,8 @@ use crate::{
     statement::backend::NamedLockBackend,
 };
 
-/// Adds methods for running a closure under a named lock to every Diesel connection to MySQL or MariaDB. This includes
-/// connections from an r2d2 pool, and connections from your own connection manager.
+/// Methods that run a closure under a named lock. They are available on every Diesel connection to MySQL or MariaDB,
+/// including connections from an r2d2 pool, and connections from your own connection manager.
 ///
 /// The closure receives the connection that holds the lock, and can use all of Diesel on it. For more options, use
 /// [`NamedLock`]. It can acquire several locks at once, re-enter a held lock, wait without a timeout, and return the
@@ -52,8 +52,8 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     /// limitations of a section.
     ///
     /// `E` is any error type that implements `From<NamedLockError>`. If the compiler can't infer `E`, end the closure
-    /// with `Ok::<_, MyError>(value)`. To run a function that takes `&mut MysqlConnection` on a pooled connection, wrap
-    /// the function in a closure: `|conn| work(conn)`.
+    /// with `Ok::<_, MyError>(value)`. If your function takes `&mut MysqlConnection` and the connection comes from a
+    /// pool, wrap the function in a closure: `|conn| work(conn)`.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -70,8 +70,8 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     ///
     /// # Errors
     ///
-    /// If `work` returns an error, this method returns that error. Otherwise, it can return any [`NamedLockError`],
-    /// converted with `E::from`.
+    /// If `work` returns an error, this method returns that error. Otherwise, this method can return any
+    /// [`NamedLockError`], converted with `E::from`.
     fn with_named_lock<T, E, F>(
         &mut self,
         name: impl TryInto<LockName, Error: Into<NamedLockError>>,
@@ -211,9 +211,9 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
 
     /// Queries the server to check whether this session currently holds the named lock. This takes one round trip.
     ///
-    /// Call this method in the closure of a section, just before a step that can't be undone. The check makes it less
-    /// likely that the step runs without the lock, but can't rule that out, because the session may be killed right
-    /// after the server has responded.
+    /// Call this method in the closure of a section, just before a step that can't be undone. The check reduces the
+    /// risk that the step runs without the lock. Some risk remains, because the session may be killed right after the
+    /// server has responded.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -233,7 +233,7 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     ///
     /// # Errors
     ///
-    /// Returns [`NamedLockError::InvalidName`] if the name is not valid, before any I/O. Returns
+    /// If the name is not valid, returns [`NamedLockError::InvalidName`] before any I/O. Returns
     /// [`NamedLockError::Database`] if the server does not respond, in which case the lock is probably lost.
     fn still_holds(
         &mut self,

@@ -43,8 +43,8 @@ use crate::{
 /// * A guard that is never dropped never releases its lock. This happens if you pass the guard to `mem::forget`, store
 ///   it in a `static`, or call `process::exit`. The connection is then never returned to its pool, so the pool can't
 ///   hand out a connection that holds the lock. The server frees the lock once the process has ended.
-/// * If your `Instrumentation` hook panics while `drop` releases the lock, the panic propagates out of `drop`. The
-///   crate first releases the lock or kills the session.
+/// * If your `Instrumentation` hook panics while `drop` releases the lock, the panic propagates out of `drop`. Before
+///   the panic propagates, the crate releases the lock or kills the session.
 #[must_use = "the lock is released when the guard is dropped"]
 pub struct NamedLockGuard<C: AnyConnection> {
     /// The section that holds the lock, or `None` once the lock has been released.
@@ -52,11 +52,11 @@ pub struct NamedLockGuard<C: AnyConnection> {
 }
 
 impl NamedLock {
-    /// Acquires the lock and returns a guard that owns the connection. The connection may be one that you opened
-    /// yourself, or come from an r2d2 pool or from your own connection manager.
+    /// Acquires the lock and returns a guard that owns the connection. You can pass a connection that you opened
+    /// yourself, one from an r2d2 pool, or one from your own connection manager.
     ///
     /// Use a guard if the lock must outlive a function or move to another thread. Otherwise, prefer [`run`](Self::run),
-    /// because you can't forget to end a closure. If your pool has few connections to spare, use
+    /// which ends the section for you when the closure returns. If your pool has few connections to spare, use
     /// [`NamedLockPool::acquire`](crate::pool::NamedLockPool::acquire).
     ///
     /// ```no_run
@@ -73,8 +73,8 @@ impl NamedLock {
     /// }
     /// ```
     ///
-    /// This method takes the connection by value, and returns it inside the error on failure. The error is therefore
-    /// not `Sync`. To use it with `anyhow`, first convert it to a [`NamedLockError`]:
+    /// This method takes the connection by value. On failure, the error contains the connection, and is therefore not
+    /// `Sync`. To use the error with `anyhow`, first convert it to a [`NamedLockError`]:
     ///
     /// ```no_run
     /// # use diesel_named_lock::{NamedLock, NamedLockError};
@@ -86,9 +86,9 @@ impl NamedLock {
     ///
     /// # Errors
     ///
-    /// Returns a [`GuardError`] if the lock was not acquired. It contains the connection and a [`NamedLockError`],
-    /// which can be any variant for which [`work_ran`](NamedLockError::work_ran) returns `false`. A failed call leaves
-    /// no newly acquired lock held.
+    /// Returns a [`GuardError`] if the lock was not acquired. The error contains the connection and a
+    /// [`NamedLockError`], which can be any variant for which [`work_ran`](NamedLockError::work_ran) returns `false`.
+    /// After a failure, none of the locks that this call acquired is still held.
     pub fn acquire<C: AnyConnection>(&self, conn: C) -> Result<NamedLockGuard<C>, GuardError<C>> {
         self.acquire_without_holder_query(conn).map_err(|GuardError { mut conn, error }| {
             let error = section::with_holder(error, &mut conn);
@@ -96,8 +96,8 @@ impl NamedLock {
         })
     }
 
-    /// Acquires the lock like [`acquire`](Self::acquire), but does not query which session holds the lock after a
-    /// timeout.
+    /// Acquires the lock like [`acquire`](Self::acquire), but if the wait times out, does not query which session holds
+    /// the lock.
     pub(crate) fn acquire_without_holder_query<C: AnyConnection>(
         &self,
         conn: C,
@@ -164,9 +164,9 @@ impl<C: AnyConnection> NamedLockGuard<C> {
     /// Moves the connection to a new thread, which pings the session immediately and then every `interval`. The pings
     /// keep the session from being idle for too long, and detect the loss of the lock.
     ///
-    /// A good interval is a third of the time that the session may be idle, which leaves room for a late ping. A
-    /// non-zero interval below one millisecond is treated as one millisecond. This method takes one round trip, to read
-    /// the session's `wait_timeout`.
+    /// A good interval is a third of the time that the session may be idle. Such an interval leaves room for a late
+    /// ping. A non-zero interval below one millisecond is treated as one millisecond. This method takes one round trip,
+    /// to read the session's `wait_timeout`.
     ///
     /// ```no_run
     /// # use std::time::Duration;

@@ -57,15 +57,16 @@ use crate::{
 /// # What it does not promise
 ///
 /// The time since the last successful ping is measured with [`Instant`](std::time::Instant). On Linux, that clock keeps
-/// running while a process is stopped, so a resumed process immediately notices that it was silent for too long. The
-/// clock does not count the time for which the whole machine was suspended, so after a suspend, a loss is noticed only
-/// at the next ping.
+/// running while a process is stopped, so a resumed process immediately notices that it was silent for too long.
+/// However, the clock stops while the whole machine is suspended. After the machine wakes up, a loss is therefore
+/// noticed only at the next ping.
 #[must_use = "the lock is released when the guard is dropped"]
 pub struct WatchedGuard<G> {
     watch: Arc<Watch>,
     names: Names,
     connection_id: ConnectionId,
-    /// Tells the ping thread to stop, and what to do with the guard. `None` once that message has been sent.
+    /// Sends the message that stops the ping thread. The message contains the action to perform on the guard. `None`
+    /// once the message has been sent.
     stop_sender: Option<Sender<FinalAction<G>>>,
     thread: Option<JoinHandle<()>>,
     /// A callback that runs at the end of `drop`. At that point, the ping thread may still own the guard and be
@@ -146,8 +147,8 @@ impl<G> WatchedGuard<G> {
     /// lock is already lost, the callback runs immediately on the calling thread. Calling this method again replaces a
     /// callback that has not run yet.
     ///
-    /// The callback does not run while a ping is still waiting for its response, as happens in a network partition. To
-    /// be notified in that case too, wait with [`lost`](Self::lost).
+    /// The callback does not run while a ping is still waiting for its response, for example during a network
+    /// partition. To be notified in that case too, wait with [`lost`](Self::lost).
     ///
     /// If the callback panics, the panic is logged at level `warn`.
     ///
@@ -169,8 +170,8 @@ impl<G> WatchedGuard<G> {
         self.connection_id
     }
 
-    /// Stops the pings and returns the guard. You get the guard even if its lock was lost, in which case releasing the
-    /// guard returns the error.
+    /// Stops the pings and returns the guard. You get the guard even if its lock was lost. In that case, releasing the
+    /// guard returns an error that reports the loss.
     ///
     /// If a ping is in progress, this method waits for its response. In a network partition, the method therefore
     /// blocks until the network recovers or the operating system closes the connection.
@@ -191,9 +192,9 @@ impl<G> WatchedGuard<G> {
         })
     }
 
-    /// Stops the pings, makes the ping thread call `end` with the guard, and waits for the result. Returns `None` if
-    /// the session's `wait_timeout` has passed since the last successful ping and `end` has not returned yet. Also
-    /// returns `None` if the ping thread panicked, for example in the application's `Instrumentation` hook.
+    /// Stops the pings, makes the ping thread call `end` with the guard, and waits for the result. Stops waiting and
+    /// returns `None` once no ping has succeeded for as long as the session's `wait_timeout`. Also returns `None` if
+    /// the ping thread panicked, for example in the application's `Instrumentation` hook.
     pub(crate) fn end<T: Send + 'static>(&mut self, end: impl FnOnce(G) -> T + Send + 'static) -> Option<T> {
         let result_receiver = self.stop(end);
         loop {
@@ -247,7 +248,7 @@ impl<G> fmt::Debug for WatchedGuard<G> {
     }
 }
 
-/// Lends the connection to a thread that pings it while `compute` runs on this thread.
+/// Runs `compute` on the calling thread. Meanwhile, a second thread borrows the connection and pings the session.
 pub(crate) fn keep_alive_while<C, T>(
     conn: &mut C,
     interval: Duration,

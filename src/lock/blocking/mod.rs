@@ -1,8 +1,9 @@
 //! Sections on blocking connections.
 //!
-//! This file defines the methods of [`NamedLock`] that run a closure, and `ext` offers shortcuts for them as methods of
-//! the connection. All of these methods use the `section` module, which acquires the locks and returns an
-//! `ActiveSection`. The `ActiveSection` releases the locks when it is finished, or when a panic drops it.
+//! This file defines the methods of [`NamedLock`] that run a closure, and `ext` adds shortcuts for those methods to the
+//! connection itself. All of these methods use the `section` module, which acquires the locks and returns an
+//! `ActiveSection`. The locks are released when the caller finishes the `ActiveSection`, or when the `ActiveSection` is
+//! dropped during a panic.
 //!
 //! `guard` wraps an `ActiveSection` that owns its connection. `keep_alive` pings a session from a separate thread.
 //! `transaction` runs a transaction inside a section, and recovers from a failed `COMMIT` or `ROLLBACK`.
@@ -22,7 +23,8 @@ use crate::{
 };
 
 impl NamedLock {
-    /// Acquires the lock on `conn`, runs `work` on it, releases the lock, and returns what `work` returned.
+    /// Acquires the lock on `conn`, runs `work` on that connection, releases the lock, and returns what `work`
+    /// returned.
     ///
     /// This method waits until the server has confirmed the release, whether `work` returned `Ok`, returned `Err` or
     /// panicked. If `work` left a transaction open, the transaction is rolled back before the release.
@@ -38,10 +40,10 @@ impl NamedLock {
     /// # What it does not promise
     ///
     /// * The server frees the lock if the session ends, and another session may then acquire it. A closure that leaves
-    ///   the connection unused for a long time does not notice such a loss, which is reported only at the end, as
-    ///   [`NamedLockError::Lost`]. Run long computations inside
+    ///   the connection unused for a long time does not notice that the lock was lost. The loss is reported only at the
+    ///   end of the section, as [`NamedLockError::Lost`]. Run long computations inside
     ///   [`keep_alive_while`](crate::NamedLockExt::keep_alive_while).
-    /// * The lock excludes only programs that acquire the same lock on the same server.
+    /// * The lock keeps another program out only if that program acquires the same lock on the same server.
     /// * Neither Diesel nor this crate can see a transaction that you begin with raw SQL, such as
     ///   `batch_execute("BEGIN")` or `SET autocommit = 0`. Commit such a transaction before the section ends.
     /// * If the closure releases the lock with its own SQL and then acquires it again, the crate does not report that
@@ -114,8 +116,8 @@ impl NamedLock {
     ///
     /// # Panics
     ///
-    /// Panics if `to_connection` panics. If the cause is that `work` has moved the connection out of `outer`, the moved
-    /// connection keeps the lock until it is closed.
+    /// Panics if `to_connection` panics. One possible cause is that `work` has moved the connection out of `outer`. In
+    /// that case, the moved connection keeps the lock until it is closed.
     pub fn run_within<O, C, T, E, G, F>(&self, outer: &mut O, to_connection: G, work: F) -> Result<T, E>
     where
         O: ?Sized,
@@ -202,8 +204,9 @@ impl NamedLock {
     /// Savepoints, isolation levels, errors and Diesel's transaction events work as they do without this option.
     /// However, the server's `completion_type` setting does not apply to the commit.
     ///
-    /// The option is off by default for two reasons. Query logs and proxies see no `BEGIN` statement. And if a
-    /// connection wrapper has its own transaction manager, that manager is called only for a rollback.
+    /// The option is off by default, because it has two drawbacks. First, query logs and proxies see no `BEGIN`
+    /// statement. Second, if a connection wrapper has its own transaction manager, that manager is called only for a
+    /// rollback.
     ///
     /// The option has no effect on guards or inside a test transaction. It also has no effect on async connections,
     /// which already take only four round trips.

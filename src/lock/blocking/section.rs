@@ -54,10 +54,11 @@ pub(crate) trait BlockingAccess: Access<Target: AnyConnection> {}
 
 impl<P: Access<Target: AnyConnection>> BlockingAccess for P {}
 
-/// A connection and its `LockTracker`, in a scope guard that releases the locks if a panic drops it.
+/// A scope guard that contains a connection and its `LockTracker`. If the guard is dropped during a panic, it releases
+/// the locks.
 type Guarded<P> = ScopeGuard<(P, LockTracker), fn((P, LockTracker)), OnUnwind>;
 
-/// Acquires the locks and starts a section. After a timeout, adds the session that holds the lock to the error.
+/// Acquires the locks and starts a section. If the wait times out, the error reports which session holds the lock.
 pub(crate) fn enter<P: BlockingAccess>(conn: P, lock: &NamedLock) -> Result<ActiveSection<P>, NamedLockError> {
     begin(conn, lock.locks().clone(), lock.request()?)
         .map_err(|(mut conn, error)| with_holder(error, conn.connection()))
@@ -128,8 +129,8 @@ impl<P: BlockingAccess> ActiveSection<P> {
         self.returned_error = result.is_err();
     }
 
-    /// Clears Diesel's statement cache if a statement may have failed. If a failed statement stayed in the cache, the
-    /// next section on this connection could hang on it while holding a lock.
+    /// Clears Diesel's statement cache if a statement may have failed. A failed statement that stays in the cache could
+    /// hang when the next section executes it, while that section holds a lock.
     pub(crate) fn clear_cache_if_failed(&mut self) {
         let returned_error = mem::take(&mut self.returned_error);
         if hook::has_failed(self.conn()).unwrap_or(returned_error) && !self.tracker().was_killed() {
@@ -137,8 +138,8 @@ impl<P: BlockingAccess> ActiveSection<P> {
         }
     }
 
-    /// Returns a nested section that uses this section's locks without releasing them, like a re-entrant section. No
-    /// query is needed to start it.
+    /// Returns a nested section, without sending a query. Like a re-entrant section, the nested section uses this
+    /// section's locks and does not release them.
     #[cfg(feature = "job")]
     pub(crate) fn inside(&mut self) -> ActiveSection<Reborrowed<'_, P>> {
         let (conn, tracker) = &mut *self.guarded;
@@ -246,8 +247,8 @@ impl<P: BlockingAccess> ActiveSection<P> {
     }
 
     /// Disarms the scope guard and returns its contents. This must be done explicitly, because a section that runs in a
-    /// destructor may end while an unrelated panic unwinds. The scope guard would mistake that for a panic of this
-    /// section.
+    /// destructor may end while an unrelated panic unwinds. The scope guard would mistake the unrelated panic for a
+    /// panic in this section.
     fn disarm(self) -> (P, LockTracker) {
         ScopeGuard::into_inner(self.guarded)
     }
@@ -259,8 +260,8 @@ impl<C: AnyConnection> ActiveSection<Owned<C>> {
     }
 }
 
-/// Releases locks that were kept for a next section (see `ActiveSection::keep`), when no section has taken them over.
-/// Returns whether the locks were held until the release.
+/// Releases the locks that `ActiveSection::keep` left held for the next section. Call this if no section has taken the
+/// locks over. Returns whether the locks were held until the release.
 pub(crate) fn release_kept<C: AnyConnection>(conn: &mut C, tracker: LockTracker) -> bool {
     let mut guarded = guard(conn, tracker);
     let (conn, tracker) = &mut *guarded;
@@ -293,7 +294,8 @@ fn release_unwinding<C: AnyConnection>(conn: &mut C, mut tracker: LockTracker) -
     }
 }
 
-/// Returns whether the locks were held until the release, given the error that the release returned, if any.
+/// Returns whether the locks were held until the release. `release_error` is the error that the release returned, if
+/// any.
 pub(crate) fn was_held(release_error: Option<&NamedLockError>) -> bool {
     matches!(release_error, None | Some(NamedLockError::TransactionLeftOpen { .. }))
 }
@@ -305,7 +307,7 @@ fn restore_timeouts<C: AnyConnection>(conn: &mut C, tracker: &mut LockTracker) {
 }
 
 /// Runs a clean-up step, and kills the session if the application's `Instrumentation` hook panics during the step. The
-/// panic is not propagated, because the caller would then lose the result of a closure that has already finished.
+/// panic is not propagated, because the closure has already finished, and a panic would discard its result.
 fn clean_up<C: AnyConnection>(conn: &mut C, step: impl FnOnce(&mut C)) {
     if catch_unwind(AssertUnwindSafe(|| step(conn))).is_err() {
         kill_silently(conn);
@@ -321,8 +323,8 @@ pub(crate) fn kill_silently<C: AnyConnection>(conn: &mut C) {
     let _ = catch_unwind(AssertUnwindSafe(kill));
 }
 
-/// Returns whether `session` holds the lock, by querying the server through another connection, `conn`. Returns `None`
-/// if the query fails, or if the response comes from a server other than `server`.
+/// Returns whether `session` holds the lock. The query is sent on `conn`, which belongs to a different session. Returns
+/// `None` if the query fails, or if the response comes from a server other than `server`.
 pub(crate) fn is_held_by<C: AnyConnection>(
     conn: &mut C,
     name: &LockName,

@@ -43,9 +43,9 @@ where
     let outcome =
         if is_prepared && is_outermost { prepared_transaction::run(conn, work) } else { conn.transaction(work) };
     // If the server refuses to release a savepoint, Diesel still counts the savepoint as open. Before version 2.3.14,
-    // Diesel does the same with a transaction whose `COMMIT` was refused. The next transaction would then become a
-    // savepoint, so roll back until nothing is open. The loop ends because each rollback either lowers the depth or
-    // marks the connection as broken.
+    // Diesel also counts a transaction as open after its `COMMIT` was refused. In both cases, the next transaction
+    // would become a savepoint, so roll back until nothing is open. The loop ends because each rollback either lowers
+    // the depth or marks the connection as broken.
     while is_outermost && outcome.is_err() && matches!(status::depth(conn), Ok(1..)) {
         let _ = C::TransactionManager::rollback_transaction(conn);
     }
@@ -56,8 +56,8 @@ where
     }
     let failed_to_commit = was_healthy && outcome.is_err() && error.is_none();
     if failed_to_commit {
-        // The connection may be an `AsyncConnectionWrapper`. After a refused `COMMIT`, diesel-async considers the
-        // transaction ended although it is still open on the server, so roll it back explicitly.
+        // The connection may be an `AsyncConnectionWrapper`. After a refused `COMMIT`, diesel-async assumes that the
+        // transaction has ended, but the transaction is still open on the server. So roll it back explicitly.
         ready(roll_back_after_failed_commit::<Blocking, C>(conn));
     }
     match (outcome, error) {

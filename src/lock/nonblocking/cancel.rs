@@ -39,8 +39,9 @@ pub trait OwnedConnection<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB>
     /// Closes the connection without waiting for anything. The crate calls this method when the future that used the
     /// connection is dropped. The call comes from `Drop`, and may happen outside a runtime.
     ///
-    /// The default implementation drops the connection. That is correct if the pool closes a returned connection that
-    /// is marked as broken. If your pool does not, override this method to remove the connection from the pool.
+    /// The default implementation drops the connection. That is enough if the pool closes each connection that comes
+    /// back marked as broken. If your pool keeps such connections, override this method to remove the connection from
+    /// the pool.
     fn close(self) {
         drop(self);
     }
@@ -182,9 +183,10 @@ impl<P: AsyncAccess> Drop for CloseOnDrop<P> {
             // Enter the runtime, because dropping the connection may make its pool open a replacement.
             let _entered = self.runtime.as_ref().map(runtime::Handle::enter);
             let closing = self.closing.as_ref().filter(|_| self.tracker.may_be_waiting());
-            // If the session may be waiting and its pool closes broken connections, don't send a `KILL`. When Diesel's
-            // statement cache is disabled, `close_socket` has no effect, and the socket stays open until the pool
-            // closes it. A waiting session would not notice that close if an unread `KILL` came before it.
+            // Don't send a `KILL` if the session may be waiting for a lock and its pool closes broken connections. When
+            // Diesel's statement cache is disabled, `close_socket` has no effect, and the socket stays open until the
+            // pool closes it. A waiting session does not read the `KILL`, and the unread `KILL` would keep the session
+            // from noticing that the socket was closed.
             let pool_closes = closing.is_some() && Pooling::of::<P::Target>() == Pooling::ClosesBroken;
             mark_and_close(&mut conn, if pool_closes { Handle::close_socket } else { Handle::close_or_kill });
             conn.conn.discard(closing.is_some_and(|closing| !closing.try_add()));
@@ -194,16 +196,16 @@ impl<P: AsyncAccess> Drop for CloseOnDrop<P> {
 }
 
 /// A drop guard that marks the connection as broken if the enclosing future is dropped before it calls
-/// [`disarm_poison`]. Otherwise, the next statement would mistake an outstanding response for its own.
+/// [`disarm_poison`]. Without this guard, the next statement would mistake an outstanding response for its own.
 pub(crate) type PoisonOnDrop<'c, C> = ScopeGuard<&'c mut C, fn(&'c mut C)>;
 
 pub(crate) fn poison_on_drop<C: AnyConnection>(conn: &mut C) -> PoisonOnDrop<'_, C> {
     scopeguard::guard(conn, |conn| status::mark_broken(conn))
 }
 
-/// Returns a drop guard like `poison_on_drop`, but one that also kills the session, because some pools reuse a
-/// connection that is marked as broken. An enclosing section on the same connection then loses its lock, as it does
-/// whenever an inner section is dropped.
+/// Returns a drop guard that marks the connection as broken and also kills the session. The kill is needed because some
+/// pools reuse a connection that is marked as broken. The kill also makes any enclosing section on this connection lose
+/// its lock, just as dropping an inner section does.
 pub(crate) fn kill_on_drop<C: AnyConnection>(conn: &mut C) -> PoisonOnDrop<'_, C> {
     scopeguard::guard(conn, |conn| mark_and_close::<C>(conn, Handle::close_or_kill))
 }

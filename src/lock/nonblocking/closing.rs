@@ -12,11 +12,12 @@ use std::{
 /// client of a waiting session is still connected.
 pub(super) const CLOSE_DETECTION_TIME: Duration = Duration::from_millis(1200);
 
-/// The maximum number of closing sessions that a pool may have on the server in addition to its configured size.
+/// How many sessions a pool may have on the server beyond the pool's configured size. These extra sessions belong to
+/// connections that were just closed.
 const MAX_CLOSING: usize = 16;
 
-/// Tracks the sessions that may still exist on the server, although their connections were closed and no longer count
-/// towards the pool's size. Each entry is the time at which one connection was closed.
+/// Tracks the sessions that may still exist on the server after their connections were closed. Those connections no
+/// longer count towards the pool's size. Each entry is the time at which one connection was closed.
 #[derive(Default)]
 pub(crate) struct ClosingSessions(Mutex<Vec<Instant>>);
 

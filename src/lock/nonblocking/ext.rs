@@ -22,12 +22,12 @@ use crate::{
     statement::backend::NamedLockBackend,
 };
 
-/// The trait's methods return boxed futures. If they returned `impl Future`, an async function that is generic over its
-/// connection type could not call them and still be spawned (rust-lang/rust#100013).
+/// The trait's methods return boxed futures. If they returned `impl Future`, you could not spawn an async function that
+/// calls them on a generic connection type (rust-lang/rust#100013).
 type BoxFuture<'c, T> = Pin<Box<dyn Future<Output = T> + Send + 'c>>;
 
-/// Adds methods for running a closure under a named lock to every `diesel-async` connection to MySQL or MariaDB. This
-/// includes connections from a bb8 or deadpool pool, and connections from your own connection manager.
+/// Methods that run a closure under a named lock. They are available on every `diesel-async` connection to MySQL or
+/// MariaDB, including connections from a bb8 or deadpool pool, and connections from your own connection manager.
 ///
 /// The methods are the same as those of the blocking [`NamedLockExt`](crate::NamedLockExt), but take async closures.
 /// The closure receives the connection that holds the lock. The returned futures are `Send`, and you may drop them at
@@ -57,8 +57,8 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     ///
     /// # Errors
     ///
-    /// If `work` returns an error, this method returns that error. Otherwise, it can return any [`NamedLockError`],
-    /// converted with `E::from`.
+    /// If `work` returns an error, this method returns that error. Otherwise, this method can return any
+    /// [`NamedLockError`], converted with `E::from`.
     fn with_named_lock<'a, 'c, T, E, F>(
         &'c mut self,
         name: impl TryInto<LockName, Error: Into<NamedLockError>>,
@@ -180,13 +180,13 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
 
     /// Queries the server to check whether this session currently holds the named lock. This takes one round trip.
     ///
-    /// Call this method in the closure of a section, just before a step that can't be undone. The check makes it less
-    /// likely that the step runs without the lock, but can't rule that out, because the session may be killed right
-    /// after the server has responded.
+    /// Call this method in the closure of a section, just before a step that can't be undone. The check reduces the
+    /// risk that the step runs without the lock. Some risk remains, because the session may be killed right after the
+    /// server has responded.
     ///
     /// # Errors
     ///
-    /// Returns [`NamedLockError::InvalidName`] if the name is not valid, before any I/O. Returns
+    /// If the name is not valid, returns [`NamedLockError::InvalidName`] before any I/O. Returns
     /// [`NamedLockError::Database`] if the server does not respond, in which case the lock is probably lost.
     fn still_holds(
         &mut self,

@@ -53,11 +53,11 @@ use crate::{
 pub struct NamedLockGuard<C: AnyOwnedConnection>(pub(crate) ActiveSection<Owned<C>>);
 
 impl NamedLock {
-    /// Acquires the lock and returns a guard that owns the connection. The connection may be one that you opened
-    /// yourself, or come from bb8's `get_owned()` or from deadpool.
+    /// Acquires the lock and returns a guard that owns the connection. You can pass a connection that you opened
+    /// yourself, one from bb8's `get_owned()`, or one from deadpool.
     ///
     /// Use a guard if the lock must outlive a function or move to another task. Otherwise, prefer [`run`](Self::run),
-    /// because you can't forget to end a closure.
+    /// which ends the section for you when the closure returns.
     ///
     /// ```no_run
     /// use diesel_async::{AsyncConnection, AsyncMysqlConnection, RunQueryDsl};
@@ -77,9 +77,9 @@ impl NamedLock {
     ///
     /// # Errors
     ///
-    /// Returns a [`GuardError`] if the lock was not acquired. It contains the connection and a [`NamedLockError`],
-    /// which can be any variant for which [`work_ran`](NamedLockError::work_ran) returns `false`. A failed call leaves
-    /// no newly acquired lock held.
+    /// Returns a [`GuardError`] if the lock was not acquired. The error contains the connection and a
+    /// [`NamedLockError`], which can be any variant for which [`work_ran`](NamedLockError::work_ran) returns `false`.
+    /// After a failure, none of the locks that this call acquired is still held.
     pub fn acquire<C: AnyOwnedConnection>(
         &self,
         conn: C,
@@ -123,8 +123,8 @@ impl<C: AnyOwnedConnection> NamedLockGuard<C> {
 
     /// Runs `work` inside a transaction, as Diesel's `transaction` does.
     ///
-    /// Unlike Diesel's method, this method retries a `ROLLBACK` that `KILL QUERY` has interrupted, as
-    /// [`run_transaction`](NamedLock::run_transaction) does.
+    /// Like [`run_transaction`](NamedLock::run_transaction), this method retries a `ROLLBACK` that `KILL QUERY` has
+    /// interrupted. Diesel's method does not.
     ///
     /// If you drop the future, the connection is marked as broken.
     ///
@@ -159,9 +159,9 @@ impl<C: AnyOwnedConnection> NamedLockGuard<C> {
     /// Moves the connection to a new task, which pings the session immediately and then every `interval`. The pings
     /// keep the session from being idle for too long, and detect the loss of the lock.
     ///
-    /// A good interval is a third of the time that the session may be idle, which leaves room for a late ping. A
-    /// non-zero interval below one millisecond is treated as one millisecond. This method takes one round trip, to read
-    /// the session's `wait_timeout`.
+    /// A good interval is a third of the time that the session may be idle. Such an interval leaves room for a late
+    /// ping. A non-zero interval below one millisecond is treated as one millisecond. This method takes one round trip,
+    /// to read the session's `wait_timeout`.
     ///
     /// # Errors
     ///

@@ -52,9 +52,9 @@ use crate::{
 /// * If the session was killed, the server has shut down, or the connection was closed, the loss is noticed within one
 ///   ping interval.
 /// * In a network partition, the loss is noticed when a ping reaches its [time
-///   limit](crate::docs::nonblocking#time-limits). At the latest, the lock counts as lost when the server may grant it
-///   to another session. That is after the [idle limit](crate::docs::guards#the-idle-limit), or after the session's
-///   `wait_timeout` if there is no idle limit.
+///   limit](crate::docs::nonblocking#time-limits). At the latest, the lock counts as lost after the [idle
+///   limit](crate::docs::guards#the-idle-limit), because the server may then grant the lock to another session. If
+///   there is no idle limit, the session's `wait_timeout` applies instead.
 ///
 /// # When it is dropped
 ///
@@ -100,8 +100,8 @@ async fn ping_until_stopped<G: Watchable>(
     interval: Duration,
     mut stop_receiver: oneshot::Receiver<()>,
 ) -> G {
-    // Mark the lock as lost unless the loop is stopped normally. That includes a panic during a ping, because no
-    // further pings would be sent.
+    // Mark the lock as lost unless the loop is stopped normally. Even a panic during a ping counts as a loss, because
+    // no further pings would be sent.
     let mark_lost_on_drop = scopeguard::guard(watch.clone(), |watch| watch.mark_lost());
     let mut is_stopped = false;
     while ping_once(&mut guard, &watch).await {
@@ -177,17 +177,17 @@ impl<G> WatchedGuard<G> {
         self.connection_id
     }
 
-    /// Stops the pings and returns the guard. You get the guard even if its lock was lost, in which case releasing the
-    /// guard returns the error.
+    /// Stops the pings and returns the guard. You get the guard even if its lock was lost. In that case, releasing the
+    /// guard returns an error that reports the loss.
     ///
     /// If a ping is in progress, this method waits until the ping gets a response or reaches its
-    /// [time limit](crate::docs::nonblocking#time-limits). If the server does not respond, the attempt to kill the
-    /// session takes up to one more second.
+    /// [time limit](crate::docs::nonblocking#time-limits). If the server does not respond, the crate then tries to kill
+    /// the session, which takes up to one more second.
     ///
     /// # Panics
     ///
     /// Panics if your `Instrumentation` hook panicked during a ping, or if the runtime that ran the pings has been shut
-    /// down. In both cases, the guard was already dropped when that happened.
+    /// down. In both cases, the guard has already been dropped, at the time of the hook's panic or of the shutdown.
     pub async fn into_guard(self) -> G {
         drop(self.stop_sender);
         match self.task.await {
@@ -234,7 +234,7 @@ where
 }
 
 /// Pings the connection until `computed` is notified. Even if the lock is lost, this function does not return before
-/// that notification, because the caller keeps polling it until the computation has finished.
+/// that notification, because the caller keeps polling this future until the computation has finished.
 async fn ping_until<C: AnyConnection>(watch: &Watch, conn: &mut C, interval: Duration, computed: &Notify) {
     let mut is_computed = false;
     loop {
@@ -253,8 +253,8 @@ async fn ping_until<C: AnyConnection>(watch: &Watch, conn: &mut C, interval: Dur
             return;
         }
         is_computed = timeout(interval, computed.notified()).await.is_ok();
-        // The lock may count as lost because no ping succeeded for too long, and the computation may have seen that. In
-        // that case, go round the loop once more, so that the code above kills the session.
+        // The lock may count as lost because no ping succeeded for too long, and the computation may already have seen
+        // the loss. In that case, run the loop once more, so that the code above kills the session.
         if is_computed && !watch.is_lost() {
             return;
         }

@@ -1,16 +1,16 @@
 //! Sections on async connections.
 //!
-//! This file defines the async [`NamedLock`], which wraps `crate::NamedLock` so that its methods can have the same
-//! names as the blocking ones. The modules `ext`, `section`, `guard`, `keep_alive` and `transaction` have the same jobs
-//! as in `lock::blocking`.
+//! This file defines the async [`NamedLock`], which wraps `crate::NamedLock`. With a separate type, the async methods
+//! can have the same names as the blocking ones. The modules `ext`, `section`, `guard`, `keep_alive` and `transaction`
+//! have the same roles as in `lock::blocking`.
 //!
 //! The main difference from the blocking code is that `Drop` can't await a release. That has two consequences:
 //!
-//! * A panic of the closure is caught (see `work`), so that the section can await the release before it resumes the
-//!   panic.
+//! * If the closure panics, the section catches the panic, awaits the release, and then resumes the panic (see the
+//!   module `work`).
 //! * If the future of a section is dropped, the connection is closed, which makes the server free the locks (see
-//!   `cancel`). A session that is waiting for a lock outlives its closed connection by up to a second, so `closing`
-//!   limits how many such sessions a pool can leave behind.
+//!   `cancel`). A session that is waiting for a lock outlives its closed connection by up to a second. The module
+//!   `closing` therefore limits how many such sessions a pool can leave behind.
 
 pub(crate) mod cancel;
 pub(crate) mod closing;
@@ -76,7 +76,7 @@ impl NamedLock {
         lock::NamedLock::new(name).map(Self)
     }
 
-    /// Creates a lock that can be stored in a `static`, where its name is checked at compile time. See
+    /// Creates a lock that can be stored in a `static`. In a `static`, the lock's name is checked at compile time. See
     /// [`NamedLock::from_static`](crate::NamedLock::from_static).
     ///
     /// # Panics
@@ -140,15 +140,17 @@ impl NamedLock {
         self.0.names()
     }
 
-    /// Acquires the lock on `conn`, runs `work` on it, releases the lock, and returns what `work` returned.
+    /// Acquires the lock on `conn`, runs `work` on that connection, releases the lock, and returns what `work`
+    /// returned.
     ///
     /// See the blocking [`NamedLock::run`](crate::NamedLock::run) for the guarantees and limitations of a section. See
     /// [Cancellation](crate::nonblocking#cancellation) for what happens if you drop the future.
     ///
     /// # Errors
     ///
-    /// If `work` returns an error, this method returns that error. Otherwise, it can return any [`NamedLockError`],
-    /// converted with `E::from`. The documentation of `NamedLockError` says for each variant whether `work` has run.
+    /// If `work` returns an error, this method returns that error. Otherwise, this method can return any
+    /// [`NamedLockError`], converted with `E::from`. The documentation of `NamedLockError` says for each variant
+    /// whether `work` has run.
     pub fn run<'a, 'c, C, T, E, F>(
         &self,
         conn: &'c mut C,

@@ -110,8 +110,8 @@ impl<P: AsyncAccess> ActiveSection<P> {
         }
     }
 
-    /// Returns a nested section that uses this section's locks without releasing them, like a re-entrant section. No
-    /// query is needed to start it.
+    /// Returns a nested section, without sending a query. Like a re-entrant section, the nested section uses this
+    /// section's locks and does not release them.
     #[cfg(feature = "job")]
     pub(crate) fn inside(&mut self) -> ActiveSection<Reborrowed<'_, P>> {
         let waited = self.waited;
@@ -156,7 +156,7 @@ impl<P: AsyncAccess> ActiveSection<P> {
         Ok(disarm_poison(conn, holds)?)
     }
 
-    /// Kills the session, so that releasing the section's locks later returns `Lost`.
+    /// Kills the session, so that a later attempt to release the section's locks returns `Lost`.
     pub(crate) async fn kill(&mut self) {
         kill_own::<Nonblocking, _>(self.armed.parts().0).await;
         self.armed.parts().1.set_killed();

@@ -30,8 +30,8 @@ where
     E: From<Error> + Send,
     for<'r> F: AsyncFnOnce(&'r mut C) -> Result<T, E> + AsyncWork<&'r mut C, Result<T, E>, Future: Send> + Send,
 {
-    // Mark the connection as broken if this future is dropped, but not if it panics. After a panic, the section rolls
-    // back the transaction when it releases its lock.
+    // Mark the connection as broken if this future is dropped, but not if the drop is caused by a panic. After a panic,
+    // the transaction is rolled back when the section releases its lock.
     let mut conn = scopeguard::guard_on_success(conn, status::mark_broken);
     let done = run(&mut **conn, work).await;
     ScopeGuard::into_inner(conn);

@@ -17,16 +17,16 @@ use crate::{
     },
 };
 
-/// An r2d2 manager that releases leftover named locks, and rolls back transactions begun by raw SQL, whenever a
-/// connection returns to the pool.
+/// An r2d2 manager that cleans each connection when it returns to the pool. The manager releases leftover named locks,
+/// and rolls back transactions begun by raw SQL.
 ///
 /// This crate's sections clean up after themselves. But your application may leave a lock or a transaction behind
 /// through its own `GET_LOCK`, through `batch_execute("BEGIN")`, or by catching a panic. r2d2 checks only the state
 /// that Diesel tracks, so the next checkout may get a connection that still has another caller's lock and transaction.
 ///
 /// With this manager, each check-in releases all locks of the session and rolls back any open transaction. If there was
-/// anything to clean up, it is logged at `warn`, with the connection's id. If the cleanup fails, the pool closes the
-/// connection, which also frees the locks and rolls back.
+/// anything to clean up, the manager logs a message at level `warn`, with the connection's id. If the cleanup fails,
+/// the pool closes the connection. Closing the connection also frees the locks and rolls back the transaction.
 ///
 /// `CleanSessions` can wrap the manager of any Diesel connection to MySQL (5.7.20 or later) or MariaDB (10.5.2 or
 /// later). Older servers lack `RELEASE_ALL_LOCKS`, so the cleanup would always fail and every connection would be
@@ -53,19 +53,20 @@ use crate::{
 /// # What it costs
 ///
 /// Each check-in costs one round trip on MariaDB. It costs two on MySQL, which has no variable that shows whether a
-/// transaction is open. The thread that drops the connection waits for these round trips. They are skipped if the pool
-/// closes the connection anyway, because Diesel reports it as broken or because the thread is panicking.
+/// transaction is open. The thread that drops the connection waits for these round trips. The round trips are skipped
+/// if Diesel reports the connection as broken or the thread is panicking, because the pool then closes the connection
+/// anyway.
 ///
 /// # What it does not promise
 ///
 /// * The log shows how many locks were released but not their names, because the server reports only a count. A lock
 ///   that was acquired twice counts twice.
-/// * A connection is cleaned only when it returns to the pool. That never happens if it is passed to `mem::forget` or
-///   its thread hangs. A hand-off within a [`NamedLockPool`](super::NamedLockPool) does not return the connection to
-///   the pool either.
+/// * A connection is cleaned only when it returns to the pool. The connection never returns if you pass it to
+///   `mem::forget`, or if the thread that uses it hangs. A hand-off within a [`NamedLockPool`](super::NamedLockPool)
+///   does not return the connection to the pool either.
 /// * All other session state remains: variables, temporary tables, `LOCK TABLES`, `FLUSH TABLES WITH READ LOCK` and
-///   backup locks. `autocommit = 0` remains set too, although the transaction that it began is rolled back. The [guide
-///   on pools](crate::docs::pools) explains how to clear such state.
+///   backup locks. `autocommit = 0` remains set too, although any transaction that began because of this setting is
+///   rolled back. The [guide on pools](crate::docs::pools) explains how to clear such state.
 /// * Diesel's test transactions (`TestCustomizer`) are kept open. A transaction that raw SQL begins inside a test
 ///   transaction is not detected.
 #[derive(Debug, Clone)]
@@ -99,7 +100,7 @@ where
     /// Cleans the session, and returns whether the pool must close the connection. r2d2 calls this method at check-in.
     fn has_broken(&self, conn: &mut Self::Connection) -> bool {
         // The cleanup runs the application's `Instrumentation`, which may panic. Catch the panic, because the pool
-        // would otherwise permanently lose the capacity for this connection.
+        // would otherwise lose this connection's place, and permanently have one connection fewer.
         self.manager.has_broken(conn) || !matches!(catch_unwind(AssertUnwindSafe(|| try_clean(conn))), Ok(true))
     }
 }
@@ -107,8 +108,8 @@ where
 /// Releases the session's locks and rolls back its transaction. Returns whether the connection can be reused.
 fn try_clean<C: AnyConnection>(conn: &mut C) -> bool {
     if !matches!(status::depth(conn), Ok(0)) {
-        // Diesel believes that a transaction is open, or can't tell. Discard the connection, because after a rollback
-        // by raw SQL, Diesel would continue with a transaction that no longer exists.
+        // Diesel believes that a transaction is open, or can't tell. Discard the connection. If we rolled back with raw
+        // SQL instead, Diesel would continue with a transaction that no longer exists.
         return false;
     }
     let keep_transaction = status::is_in_test_transaction(conn);

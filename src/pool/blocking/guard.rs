@@ -28,9 +28,9 @@ use crate::{
 
 /// A guard that holds a named lock and owns a connection of the pool.
 ///
-/// Returned by [`NamedLockPool::acquire`]. This guard behaves like [`NamedLockGuard`](crate::NamedLockGuard), whose
-/// documentation explains what happens on drop and what a guard does not promise. The difference is that releasing a
-/// `PooledGuard` hands off the lock to the next thread in the queue, if the pool's
+/// [`NamedLockPool::acquire`] returns this guard. The guard behaves like [`NamedLockGuard`](crate::NamedLockGuard),
+/// whose documentation explains what happens on drop and what a guard does not promise. The difference is that
+/// releasing a `PooledGuard` hands off the lock to the next thread in the queue, if the pool's
 /// [limits](super::NamedLockPoolBuilder::max_hand_off_time) allow it.
 #[must_use = "the lock is released when the guard is dropped"]
 pub struct PooledGuard<M>
@@ -42,8 +42,9 @@ where
     pooled: Option<PooledLock<M>>,
     locks: NamedLockPool<M>,
     lock: NamedLock,
-    /// The guard's turns in the queue, which `keep_alive` moves here. They end when the guard is dropped, or earlier
-    /// if the `WatchedGuard` is dropped while its ping thread is stuck with the guard.
+    /// The guard's turns in the queue, once `keep_alive` has moved them here. The turns normally end when this guard
+    /// is dropped. If a hanging ping thread still owns this guard, they end earlier, when the `WatchedGuard` is
+    /// dropped.
     turns: Arc<Mutex<Vec<Turn<M>>>>,
 }
 
@@ -81,8 +82,8 @@ where
     /// Returns any [`NamedLockError`] for which [`work_ran`](NamedLockError::work_ran) is `false`. No lock is held
     /// after an error.
     pub fn acquire(&self, lock: &NamedLock) -> Result<PooledGuard<M>, NamedLockError> {
-        // Refuse a hand-off that the server has not confirmed yet. A guard may live for hours, and its owner must not
-        // learn only at the end that the lock was never held.
+        // Refuse a hand-off that the server has not confirmed yet. A guard may live for hours. With an unconfirmed
+        // hand-off, the guard's owner might learn only at the end that the lock was never held.
         let pooled = PooledSection::new(self, lock)?.enter(false)?;
         pooled.detach();
         Ok(PooledGuard { pooled: Some(pooled), locks: self.clone(), lock: lock.clone(), turns: Arc::default() })
@@ -133,8 +134,8 @@ where
     ///
     /// # Errors
     ///
-    /// Returns [`KeepAliveError`] if `interval` is zero or not less than the session's `wait_timeout`, or if the server
-    /// does not respond to the query for `wait_timeout`. The error contains the guard.
+    /// Returns [`KeepAliveError`] if `interval` is zero, if `interval` is not less than the session's `wait_timeout`,
+    /// or if the server does not respond to the query for `wait_timeout`. The error contains the guard.
     ///
     /// # Panics
     ///

@@ -1,4 +1,4 @@
-//! The end of a pooled section, which either releases the lock or hands it off to the next thread.
+//! Ends a pooled section, either by releasing the lock or by handing it off to the next thread.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
@@ -31,8 +31,8 @@ use crate::{
 pub(super) type Turn<M> = line::Turn<LockName, HandOff<M>>;
 pub(super) type ActivePooledSection<M> = ActiveSection<Owned<PooledConnection<M>>>;
 
-/// A pooled section that holds its lock. If this value is dropped, the lock is released before the section's turns in
-/// the queue end.
+/// A pooled section that holds its lock. If this value is dropped, it first releases the lock, and then ends the
+/// section's turns in the queue.
 pub(super) struct PooledLock<M>
 where
     M: ManageConnection,
@@ -74,8 +74,8 @@ where
 
     /// Ends the section by handing off the lock if possible, and by releasing it otherwise.
     ///
-    /// `may_defer_proof` matters only with group confirmation. It allows the lock to be handed off before the server
-    /// has confirmed that it is still held.
+    /// `may_defer_proof` matters only with group confirmation. It allows a hand-off before the server has confirmed
+    /// that the lock is still held.
     pub(super) fn release_or_hand_off<T>(
         mut self,
         options: &NamedLockPoolBuilder<M>,
@@ -87,8 +87,8 @@ where
         let hand_offs = &options.hand_offs;
         let can_hand_off = self.can_hand_off(hand_offs);
         if can_hand_off {
-            // Clear the statement cache before confirming the lock, so that the confirmation also shows that the
-            // session survived the clearing.
+            // Clear the statement cache before asking the server to confirm the lock. The confirmation then also shows
+            // that the session is still alive after the cache was cleared.
             self.active.clear_cache_if_failed();
         }
         let (section, handed_off) = if !can_hand_off {
@@ -194,8 +194,8 @@ where
 
 const HAS_TURN: &str = "a lock that is handed off is in its turn";
 
-/// A [`LockedConnection`] in transit to the next thread. If it is dropped before that thread takes it over, the lock is
-/// released.
+/// A [`LockedConnection`] in transit to the next thread. If this value is dropped before the next thread takes over the
+/// connection, the lock is released.
 pub(super) type HandOff<M> = ScopeGuard<LockedConnection<M>, fn(LockedConnection<M>)>;
 
 /// A connection whose session holds the lock. Either the server has just confirmed that the lock is held, or a group
@@ -222,8 +222,8 @@ where
     }
 }
 
-/// Identifies the session that holds the lock, and its server, so that another connection can check whether that
-/// session still holds it.
+/// Identifies the session that holds the lock, and that session's server. With this information, another connection can
+/// check whether the session still holds the lock.
 pub(super) struct HolderSession {
     pub(super) session: ConnectionId,
     pub(super) server: ServerIncarnation,
@@ -241,7 +241,7 @@ const MAX_BACKOFF: Duration = Duration::from_millis(100);
 /// the possible speedup, and limits the damage of a lost session to eight sections.
 const MAX_UNCONFIRMED: u32 = 7;
 
-/// Returns whether a section that has held its lock for the duration `held` may hand it off without a proof.
+/// Returns whether a section may hand off its lock without a proof. `held` is how long the section has held the lock.
 pub(super) fn may_join(confirmations: &PendingConfirmations, held: Duration) -> bool {
     held < MAX_UNCONFIRMED_TIME && confirmations.unproven() < MAX_UNCONFIRMED
 }

@@ -32,8 +32,8 @@ use crate::{
     session::IdleLimit,
 };
 
-/// Runs sections on the connections of an `r2d2` pool, and lets threads wait for a lock without occupying a connection
-/// each.
+/// Runs sections on the connections of an `r2d2` pool, and lets many threads wait for a lock without each thread
+/// occupying a connection.
 ///
 /// If you call [`NamedLockExt::with_named_lock`](crate::NamedLockExt::with_named_lock) on a checked-out connection,
 /// every waiting thread occupies a connection of the pool. With a `NamedLockPool`, threads that want the same lock wait
@@ -90,25 +90,27 @@ use crate::{
 /// [The limits of every section](NamedLock::run) apply. In addition:
 ///
 /// * The queue is not shared with other processes, other `NamedLockPool`s or sections that run directly on a
-///   connection. The server grants the lock to each of them in turn. Each time this pool is granted the lock, it runs
-///   up to `max_hand_offs` + 1 sections.
+///   connection. The server grants the lock to these competitors and to this pool in turn. Each time this pool is
+///   granted the lock, it runs up to `max_hand_offs` + 1 sections.
 /// * The queue detects only some deadlocks. A nested section for the same lock returns
 ///   [`AlreadyHeld`](NamedLockError::AlreadyHeld) only if it is called on the thread of the outer section. Threads that
 ///   deadlock within one `NamedLockPool` get [`Deadlock`](NamedLockError::Deadlock). Neither case is detected for a
-///   guard, because a guard may move between threads. A deadlock that involves the server, or a thread that the closure
-///   has spawned, ends only when the timeout expires.
+///   guard, because a guard may move between threads. If a deadlock involves the server, it ends only when the timeout
+///   expires. The same is true if it involves a thread that the closure has spawned.
 /// * Names that differ only in letter case have separate queues. MySQL treats such names as one lock, so on MySQL their
 ///   sections still exclude each other.
-/// * A connection that died while it was in the pool is replaced only if r2d2 notices. r2d2 notices through its test at
-///   checkout, or through the manager's `has_broken` (as with Diesel's manager). Otherwise, r2d2 keeps handing out the
-///   dead connection, and sections on it fail with [`Broken`](NamedLockError::Broken).
+/// * A connection that died while it was in the pool is replaced only if r2d2 detects that the connection is dead. r2d2
+///   can detect this with its test at checkout, or with the manager's `has_broken` (as with Diesel's manager). If
+///   neither check detects it, r2d2 keeps handing out the dead connection, and sections on it fail with
+///   [`Broken`](NamedLockError::Broken).
 /// * On MySQL, if a closure begins a transaction with raw SQL and leaves it open, the transaction is handed off
 ///   together with the lock. This happens even if the pool's manager is [`CleanSessions`]. The next section then reads
 ///   uncommitted data, and its own `BEGIN` commits that data. Checking for an open transaction on MySQL would cost one
-///   more statement per hand-off. On MariaDB, the pool detects the open transaction and releases the lock instead of
-///   handing it off, unless group confirmation is on.
-/// * A section with several locks ([`NamedLock::all_of`]) queues for each of them, but neither gives nor receives
-///   hand-offs. A section with an [idle limit](NamedLock::idle_limit) does not give or receive hand-offs either.
+///   more statement per hand-off. On MariaDB without group confirmation, the pool detects the open transaction, and
+///   releases the lock instead of handing it off.
+/// * A section with several locks ([`NamedLock::all_of`]) queues for each of those locks, but neither gives nor
+///   receives hand-offs. A section with an [idle limit](NamedLock::idle_limit) does not give or receive hand-offs
+///   either.
 pub struct NamedLockPool<M: ManageConnection>(Arc<Shared<M>>);
 
 struct Shared<M: ManageConnection> {
@@ -161,7 +163,8 @@ where
     ///
     /// # Errors
     ///
-    /// Returns the error of `work`. Otherwise returns any [`NamedLockError`], converted by `E::from`.
+    /// If `work` returns an error, this method returns that error. Otherwise, this method can return any
+    /// [`NamedLockError`], converted with `E::from`.
     pub fn with_named_lock<T, E, F>(
         &self,
         name: impl TryInto<LockName, Error: Into<NamedLockError>>,
@@ -175,8 +178,8 @@ where
         self.run(&NamedLock::new(name)?.timeout(timeout), work)
     }
 
-    /// Runs `work` if the lock is free. Does not wait for the lock: returns `Ok(None)` if another thread or session
-    /// holds it.
+    /// Runs `work` if the lock is free. If another thread or session holds the lock, returns `Ok(None)` without waiting
+    /// for the lock.
     ///
     /// This method does wait for a connection, for as long as `pool.get()` would.
     ///
@@ -220,8 +223,9 @@ where
     /// Returns the errors of [`with_named_lock`](Self::with_named_lock), and Diesel's own errors from `BEGIN` and
     /// `COMMIT`.
     ///
-    /// [`Lost`](NamedLockError::Lost) is returned **after a successful commit**, so retrying on that error would write
-    /// the data twice. See [what is written after an error](crate::docs::transactions#what-is-written-after-an-error).
+    /// If this method returns [`Lost`](NamedLockError::Lost), **the transaction has already been committed**, so a
+    /// retry would write the data twice. See
+    /// [what is written after an error](crate::docs::transactions#what-is-written-after-an-error).
     pub fn with_named_lock_transaction<T, E, F>(
         &self,
         name: impl TryInto<LockName, Error: Into<NamedLockError>>,
@@ -251,7 +255,8 @@ where
     ///
     /// # Errors
     ///
-    /// Returns the error of `work`. Otherwise returns any [`NamedLockError`], converted by `E::from`.
+    /// If `work` returns an error, this method returns that error. Otherwise, this method can return any
+    /// [`NamedLockError`], converted with `E::from`.
     pub fn run<T, E, F>(&self, lock: &NamedLock, work: F) -> Result<T, E>
     where
         E: From<NamedLockError>,
@@ -283,8 +288,9 @@ where
     ///
     /// Returns the errors of [`run`](Self::run), and Diesel's own errors from `BEGIN` and `COMMIT`.
     ///
-    /// [`Lost`](NamedLockError::Lost) is returned **after a successful commit**, so retrying on that error would write
-    /// the data twice. See [what is written after an error](crate::docs::transactions#what-is-written-after-an-error).
+    /// If this method returns [`Lost`](NamedLockError::Lost), **the transaction has already been committed**, so a
+    /// retry would write the data twice. See
+    /// [what is written after an error](crate::docs::transactions#what-is-written-after-an-error).
     pub fn run_transaction<T, E, F>(&self, lock: &NamedLock, work: F) -> Result<T, E>
     where
         E: From<NamedLockError> + From<diesel::result::Error>,
@@ -342,7 +348,7 @@ impl<M: ManageConnection> NamedLockPoolBuilder<M> {
     }
 
     /// Sets how many times a lock is handed off from thread to thread before it is released to other processes. With 0,
-    /// every section acquires and releases.
+    /// there are no hand-offs, so every section acquires and releases the lock itself.
     ///
     /// Defaults to 16.
     pub fn max_hand_offs(mut self, max: u32) -> Self {
@@ -350,8 +356,9 @@ impl<M: ManageConnection> NamedLockPoolBuilder<M> {
         self
     }
 
-    /// Sets how long threads may keep handing off a lock before it is released, counted from when the server granted
-    /// it. A section that is still running when this time is up is not interrupted, and releases the lock when it ends.
+    /// Sets how long threads may keep handing off a lock before it is released. The time starts when the server grants
+    /// the lock. A section that is still running when this time is up is not interrupted, and releases the lock when it
+    /// ends.
     ///
     /// Defaults to 50 ms.
     pub fn max_hand_off_time(mut self, time: Duration) -> Self {
@@ -363,13 +370,14 @@ impl<M: ManageConnection> NamedLockPoolBuilder<M> {
     ///
     /// By default, each hand-off waits for the server to confirm that the session still holds the lock. The lock is
     /// unused during that round trip. With group confirmation, a section whose closure returns `Ok` within 5 ms hands
-    /// off the lock at once. The section then **returns as soon as it is proven that the lock was held until the
+    /// off the lock at once. The section then **returns as soon as there is proof that the lock was held until the
     /// section's end**.
     ///
     /// The proof comes from a later response of the server: if the session still holds the lock after several
     /// hand-offs, it has held the lock through all of them. The pool queries the server at least on every eighth
-    /// hand-off, and when it releases the lock. If a section has no proof after 5 ms, it queries the server itself on
-    /// an idle connection of the pool, so that a slow section that runs after it does not delay its return.
+    /// hand-off, and when it releases the lock. If a section has no proof after 5 ms, the section sends its own query
+    /// on an idle connection of the pool. That way, the section can return without waiting for a later section that is
+    /// slow.
     ///
     /// `Ok` still means that the section held the lock until its end. Group confirmation is off by default, because it
     /// has these drawbacks:
@@ -378,16 +386,16 @@ impl<M: ManageConnection> NamedLockPoolBuilder<M> {
     ///   [`Lost`](crate::NamedLockError::Lost). That can affect up to eight sections instead of one.
     /// * A closure may start on a session that has already lost the lock. Its section returns
     ///   [`Lost`](crate::NamedLockError::Lost), but only after the closure has run.
-    /// * A transaction that a closure began with raw SQL and left open may reach the next section on MariaDB. Without
-    ///   group confirmation, this happens only on MySQL.
+    /// * If a closure begins a transaction with raw SQL and leaves it open, the next section may inherit that
+    ///   transaction, even on MariaDB. Without group confirmation, this happens only on MySQL.
     /// * If the pool has no idle connection, a section can't query the server itself. It then waits until a later
-    ///   section sends the query, however long the later sections run. If one of those sections needs a guard or a
-    ///   permit that the waiting section's thread holds, both are stuck until a timeout expires.
+    ///   section sends the query, however long the later sections run. The waiting section's thread may hold a guard or
+    ///   a permit. If a later section needs that guard or permit, both sections are stuck until a timeout expires.
     /// * If a closure replaces its connection with another one, the resulting error is reported to a later section.
     /// * If a closure releases the lock with raw SQL, and a later closure in the same series of hand-offs acquires it
     ///   again with raw SQL, the gap goes unnoticed.
     ///
-    /// Some hand-offs still wait for their own confirmation: the first one after the server grants the lock, and those
+    /// The first hand-off after the server grants the lock still waits for its own confirmation. So does every hand-off
     /// by a guard, by [`section`](NamedLockPool::section), or by a section whose closure returned `Err`.
     pub fn group_confirmation(mut self) -> Self {
         self.hand_offs.group_confirmation = true;

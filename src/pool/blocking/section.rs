@@ -1,4 +1,4 @@
-//! The start of a pooled section, which waits in the queue, checks out a connection, and acquires the lock on the
+//! Starts a pooled section. The section waits in the queue, checks out a connection, and acquires the lock on the
 //! server.
 
 use std::time::{Duration, Instant};
@@ -20,8 +20,8 @@ use crate::{
     section::{acquire::Request, outcome::Section},
 };
 
-/// How long a checkout or an acquire may exceed its own time limit. After that, the thread probably hangs on a dead
-/// connection, so it loses its turn in the queue.
+/// How far a checkout or an attempt to acquire the lock may overrun its time limit. A thread that takes even longer is
+/// probably hanging on a dead connection, so the thread loses its turn in the queue.
 const OVERDUE_AFTER: Duration = Duration::from_secs(2);
 
 /// A section that has not acquired its lock yet, together with the time that it has spent waiting so far.

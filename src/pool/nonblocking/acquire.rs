@@ -1,4 +1,4 @@
-//! Acquiring a lock in a way that can continue after the caller was cancelled.
+//! Acquires a lock so that the wait can continue even if the caller is cancelled.
 //!
 //! Cancelling a wait on the server means closing its connection, and the session keeps waiting on the server for a
 //! while afterwards. So if the caller's future is dropped while another caller is queued, a background task takes over
@@ -33,14 +33,15 @@ use crate::{
     statement::backend::NamedLockBackend,
 };
 
-/// How long a background task continues a cancelled caller's wait before it checks whether another caller still wants
-/// the lock. A wait for several locks or for several permits always ends after this time, because it could block a
-/// caller that needs only some of them.
+/// When a background task continues a cancelled caller's wait, it checks at this interval whether another caller still
+/// wants the lock. A wait for several locks or permits always ends after the first interval, because the wait could
+/// block a caller that needs only some of those locks or permits.
 const INHERITED_WAIT_INTERVAL: Duration = Duration::from_millis(500);
 
 type Acquired<C> = Result<ActiveSection<Owned<C>>, AcquireFailure<Owned<C>>>;
 
-/// A section's turns in the queue: the turn for its first lock, if it needs one, and the turns for its remaining locks.
+/// A section's turns in the queue. The first element is the turn for the first lock, if the section needs that turn.
+/// The second element contains the turns for the remaining locks.
 pub(super) type Turns<P, DB> = (Option<Turn<P, DB>>, Vec<Turn<P, DB>>);
 
 /// Acquires the locks on `conn`. If this future is dropped, a background task may take over `turns` and continue the
@@ -89,18 +90,18 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> Shared<P, DB> {
     /// Returns whether a cancelled caller's wait on the server should continue. The wait continues if another caller is
     /// queued.
     ///
-    /// The wait is also kept for a future caller if the pool has reached the limit of `ClosingSessions`, because
-    /// closing one more connection would temporarily reduce the pool's capacity. Keeping the wait for that reason
-    /// requires a multi-threaded runtime. A current-thread runtime may stop polling the wait, and the session could
-    /// then acquire the lock and keep it.
+    /// The wait also continues if the pool has reached the limit of `ClosingSessions`, so that a later caller can take
+    /// the wait over. At that limit, closing one more connection would temporarily reduce the pool's capacity. This
+    /// second case applies only on a multi-threaded runtime. A current-thread runtime may stop polling the wait, and
+    /// the session could then acquire the lock and keep it.
     fn should_keep_wait(&self, name: &LockName) -> bool {
         let is_multi_threaded = |runtime: Handle| runtime.runtime_flavor() == RuntimeFlavor::MultiThread;
         self.queue.waiting(name) > 0 || self.closing.is_full() && Handle::try_current().is_ok_and(is_multi_threaded)
     }
 }
 
-/// Continues the wait of a cancelled caller. Once the server grants the lock, hands it off to the next caller or
-/// releases it.
+/// Continues the wait of a cancelled caller. Once the server grants the lock, this function hands the lock off to the
+/// next caller or releases it.
 async fn finish_inherited_wait<P: ConnectionPool<DB>, DB: NamedLockBackend>(
     shared: Arc<Shared<P, DB>>,
     lock: NamedLock,

@@ -34,9 +34,9 @@ where
 
     /// Checks out a connection in a separate task, which runs to completion even if this future is dropped.
     ///
-    /// With diesel-async 0.9, bb8 keeps a connection whose checkout test was cancelled, and the next statement on that
-    /// connection would read the response to the test. The separate task avoids that, except when bb8's own
-    /// `connection_timeout` cancels the test.
+    /// bb8 tests a connection at checkout. With diesel-async 0.9, bb8 keeps the connection even if the test is
+    /// cancelled, and the next statement would then read the response to the test. The separate task prevents a
+    /// cancellation, except when bb8's own `connection_timeout` cancels the test.
     async fn get(&self) -> Result<Self::Connection, Box<dyn Error + Send + Sync>> {
         let pool = self.clone();
         Ok(tokio::spawn(async move { pool.get_owned().await }).await??)
@@ -64,8 +64,9 @@ where
             timeouts.recycle.get_or_insert(RESPONSE_LIMIT);
             return Ok(self.timeout_get(&timeouts).await?);
         }
-        // A pool without timeouts may not have been given a runtime, which deadpool needs for timeouts. So use tokio's
-        // timeout instead. Cancelling deadpool's test also drops the connection under test.
+        // deadpool needs a runtime to enforce timeouts, and a pool that has no timeouts may not have been given one. So
+        // use tokio's timeout instead. If that timeout expires while deadpool is testing a connection, that connection
+        // is dropped.
         let mut limit = RESPONSE_LIMIT;
         loop {
             // If there is no idle connection to test, a slow checkout may mean that the pool is exhausted or the server

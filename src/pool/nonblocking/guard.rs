@@ -29,10 +29,10 @@ use crate::{
 
 /// A guard that holds a named lock and owns a connection of the pool.
 ///
-/// Returned by [`NamedLockPool::acquire`]. This guard behaves like
-/// [`NamedLockGuard`](crate::nonblocking::NamedLockGuard), except that releasing it hands off the lock to the next task
-/// in the queue, if the pool's [limits](super::NamedLockPoolBuilder::max_hand_off_time) allow it. If the guard is
-/// dropped without being released, its session is killed, and then the next task gets its turn.
+/// [`NamedLockPool::acquire`] returns this guard. The guard behaves like
+/// [`NamedLockGuard`](crate::nonblocking::NamedLockGuard). The difference is that releasing a `PooledGuard` hands off
+/// the lock to the next task in the queue, if the pool's [limits](super::NamedLockPoolBuilder::max_hand_off_time) allow
+/// it. If the guard is dropped without being released, its session is killed, and then the next task gets its turn.
 #[must_use = "the lock is released when the guard is dropped, and the connection is closed"]
 pub struct PooledGuard<P: ConnectionPool<DB>, DB: NamedLockBackend = Mysql> {
     pooled: PooledLock<P, DB>,
@@ -107,8 +107,8 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledGuard<P, DB> {
     ///
     /// # Errors
     ///
-    /// Returns [`KeepAliveError`] if `interval` is zero or not less than the session's `wait_timeout`, or if the server
-    /// does not respond to the query for `wait_timeout`. The error contains the guard.
+    /// Returns [`KeepAliveError`] if `interval` is zero, if `interval` is not less than the session's `wait_timeout`,
+    /// or if the server does not respond to the query for `wait_timeout`. The error contains the guard.
     ///
     /// # Panics
     ///

@@ -1,4 +1,4 @@
-//! The end of a pooled section, which either releases the lock or hands it off to the next task.
+//! Ends a pooled section, either by releasing the lock or by handing it off to the next task.
 
 use std::{sync::Arc, time::Duration};
 
@@ -24,15 +24,15 @@ use crate::{
 
 pub(super) type Turn<P, DB> = line::Turn<LockName, HandOff<P, DB>, Tasks>;
 
-/// A connection in transit from one task to the next. The server has just confirmed that its session holds the lock. If
-/// this value is dropped, the connection is closed.
+/// A connection in transit from one task to the next. The server has just confirmed that the connection's session holds
+/// the lock. If this value is dropped, the connection is closed.
 pub(super) struct HandOff<P: ConnectionPool<DB>, DB: NamedLockBackend> {
     pub(super) armed: CloseOnDrop<Owned<P::Connection>>,
     pub(super) count: HandOffCount,
 }
 
-/// A pooled section that holds its lock. If this value is dropped, the session must be discarded before the section's
-/// turns in the queue end. The order of the fields ensures that.
+/// A pooled section that holds its lock. If this value is dropped, it must first discard the session, and only then end
+/// the section's turns in the queue. The fields are declared in that order.
 pub(super) struct PooledLock<P: ConnectionPool<DB>, DB: NamedLockBackend> {
     pub(super) active: ActiveSection<Owned<P::Connection>>,
     pub(super) kill_on_drop: KillOnDrop<P, DB>,
@@ -67,7 +67,8 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledLock<P, DB> {
         section
     }
 
-    /// Hands off or releases a lock that the server has just granted for a caller that was cancelled.
+    /// Hands off or releases the lock. Call this when the server has just granted the lock, but the caller that
+    /// requested it was cancelled.
     pub(super) async fn pass_on(self) {
         let _ = if self.supports_hand_off { self.hand_off(()).await.0 } else { self.release(()).await };
     }
@@ -123,8 +124,8 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledLock<P, DB> {
     }
 }
 
-/// Releases a lock that was meant to be handed off to a task that has since left the queue. Returns whether the session
-/// was killed.
+/// Releases a lock whose hand-off failed because the next task has left the queue. Returns whether the session was
+/// killed.
 async fn release_kept<C: AnyOwnedConnection>(mut armed: CloseOnDrop<Owned<C>>) -> bool {
     let (conn, tracker) = armed.parts();
     let released = tracker.release::<Nonblocking, _>(conn).await;
@@ -136,9 +137,9 @@ async fn release_kept<C: AnyOwnedConnection>(mut armed: CloseOnDrop<Owned<C>>) -
 
 const HAS_TURN: &str = "a lock that is handed off is in its turn";
 
-/// Kills a session from another connection when dropped, if that session still holds its lock. Closing the session's
-/// own connection is not enough, because the server finishes a running statement before it notices the closed
-/// connection.
+/// A drop guard that kills a session if that session still holds its lock. The `KILL` is sent on another connection.
+/// Closing the session's own connection is not enough, because the server finishes a running statement before it
+/// notices the closed connection.
 ///
 /// The session's id was reported by the server itself, and the server confirms before the kill that this id still holds
 /// the lock. So a proxy can't cause the wrong session to be killed. After a server restart, however, a new session

@@ -1,13 +1,13 @@
-//! The async `NamedLockPool`, which lets tasks wait for a lock without occupying a connection each.
+//! The async `NamedLockPool`, which lets many tasks wait for a lock without each task occupying a connection.
 //!
 //! This file has the public methods and the builder. `section.rs` starts a section, `hand_off.rs` ends it, and
 //! `guard.rs` wraps it in a guard. `connection_pool.rs` abstracts over bb8 and deadpool. The overview in
 //! `src/pool/mod.rs` defines *turn* and *hand-off*.
 //!
-//! Unlike a thread, a task can be cancelled at any `await`. If it is cancelled while it waits for the lock on the
-//! server, a background task may continue that wait for the next caller. This is called an *inherited wait*
-//! (`acquire.rs` and `inherited.rs`). If the task is cancelled while it holds the lock, its connection is closed and
-//! its session is killed (`KillOnDrop`).
+//! Unlike a thread, a task can be cancelled at any `await`. If the caller's task is cancelled while it waits for the
+//! lock on the server, a background task may continue that wait for the next caller. This is called an *inherited wait*
+//! (`acquire.rs` and `inherited.rs`). If the caller's task is cancelled while it holds the lock, its connection is
+//! closed and its session is killed (`KillOnDrop`).
 
 pub(crate) mod acquire;
 pub(crate) mod connection_pool;
@@ -32,8 +32,8 @@ use crate::{
     statement::backend::NamedLockBackend,
 };
 
-/// Runs sections on the connections of a bb8 or deadpool pool, and lets tasks wait for a lock without occupying a
-/// connection each.
+/// Runs sections on the connections of a bb8 or deadpool pool, and lets many tasks wait for a lock without each task
+/// occupying a connection.
 ///
 /// Tasks that want the same lock wait in an in-process queue, first come, first served. Only the task at the front of
 /// the queue checks out a connection and waits on the server. When a section ends while another task is waiting, the
@@ -75,15 +75,16 @@ use crate::{
 ///
 /// The limits of the blocking `NamedLockPool` apply. In addition, **a section that is nested in another section for the
 /// same lock waits until its timeout**. The queue can't detect this mistake, because a task may legitimately run
-/// several sections concurrently. Run a nested section on the connection that is passed to the closure, where the same
-/// mistake returns [`AlreadyHeld`](NamedLockError::AlreadyHeld).
+/// several sections concurrently. Run a nested section on the connection that is passed to the closure. On that
+/// connection, requesting the same lock again returns [`AlreadyHeld`](NamedLockError::AlreadyHeld).
 ///
 /// Tasks that deadlock also wait until their timeouts. To avoid deadlocks, acquire the locks together with
 /// [`NamedLock::all_of`].
 ///
 /// **A section whose future is not polled keeps its lock.** A queued section can be handed the lock while its future is
-/// not being polled. No timeout frees the lock in that state. This can happen to a future that is pinned outside a
-/// `select!` whose other branches take a long time. Spawn such a section as a task instead.
+/// not being polled. No timeout frees the lock in that state. For example, this can happen if the future is pinned
+/// outside a `select!`, and the other branches of the `select!` take a long time. Spawn such a section as a task
+/// instead.
 ///
 /// The backend `DB` is inferred. If you need to write out the type for a pool of `AsyncMariadbConnection`, use
 /// `NamedLockPool<P, Mariadb>`.
@@ -132,7 +133,8 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> NamedLockPool<P, DB> {
     ///
     /// # Errors
     ///
-    /// Returns the error of `work`. Otherwise returns any [`NamedLockError`], converted by `E::from`.
+    /// If `work` returns an error, this method returns that error. Otherwise, this method can return any
+    /// [`NamedLockError`], converted with `E::from`.
     pub fn with_named_lock<'a, T, E, F>(
         &self,
         name: impl TryInto<LockName, Error: Into<NamedLockError>>,
@@ -151,8 +153,8 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> NamedLockPool<P, DB> {
         async move { section?.run(work).await?.into_result() }
     }
 
-    /// Runs `work` if the lock is free. Does not wait for the lock: returns `Ok(None)` if another task or session holds
-    /// it.
+    /// Runs `work` if the lock is free. If another task or session holds the lock, returns `Ok(None)` without waiting
+    /// for the lock.
     ///
     /// This method does wait for a connection, for as long as the pool's own checkout would.
     ///
@@ -187,8 +189,9 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> NamedLockPool<P, DB> {
     /// Returns the errors of [`with_named_lock`](Self::with_named_lock), and Diesel's own errors from `BEGIN` and
     /// `COMMIT`.
     ///
-    /// [`Lost`](NamedLockError::Lost) is returned **after a successful commit**, so retrying on that error would write
-    /// the data twice. See [what is written after an error](crate::docs::transactions#what-is-written-after-an-error).
+    /// If this method returns [`Lost`](NamedLockError::Lost), **the transaction has already been committed**, so a
+    /// retry would write the data twice. See
+    /// [what is written after an error](crate::docs::transactions#what-is-written-after-an-error).
     pub fn with_named_lock_transaction<'a, T, E, F>(
         &self,
         name: impl TryInto<LockName, Error: Into<NamedLockError>>,
@@ -212,7 +215,8 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> NamedLockPool<P, DB> {
     ///
     /// # Errors
     ///
-    /// Returns the error of `work`. Otherwise returns any [`NamedLockError`], converted by `E::from`.
+    /// If `work` returns an error, this method returns that error. Otherwise, this method can return any
+    /// [`NamedLockError`], converted with `E::from`.
     pub fn run<'a, T, E, F>(&self, lock: &NamedLock, work: F) -> impl Future<Output = Result<T, E>> + Send
     where
         T: Send + 'a,
@@ -253,8 +257,9 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> NamedLockPool<P, DB> {
     ///
     /// Returns the errors of [`run`](Self::run), and Diesel's own errors from `BEGIN` and `COMMIT`.
     ///
-    /// [`Lost`](NamedLockError::Lost) is returned **after a successful commit**, so retrying on that error would write
-    /// the data twice. See [what is written after an error](crate::docs::transactions#what-is-written-after-an-error).
+    /// If this method returns [`Lost`](NamedLockError::Lost), **the transaction has already been committed**, so a
+    /// retry would write the data twice. See
+    /// [what is written after an error](crate::docs::transactions#what-is-written-after-an-error).
     pub fn run_transaction<'a, T, E, F>(&self, lock: &NamedLock, work: F) -> impl Future<Output = Result<T, E>> + Send
     where
         T: Send + 'a,
@@ -315,7 +320,7 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> NamedLockPoolBuilder<P, DB> {
     }
 
     /// Sets how many times a lock is handed off from task to task before it is released to other processes. With 0,
-    /// every section acquires and releases.
+    /// there are no hand-offs, so every section acquires and releases the lock itself.
     ///
     /// Defaults to 16.
     pub fn max_hand_offs(mut self, max: u32) -> Self {
@@ -323,8 +328,9 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> NamedLockPoolBuilder<P, DB> {
         self
     }
 
-    /// Sets how long tasks may keep handing off a lock before it is released, counted from when the server granted it.
-    /// A section that is still running when this time is up is not interrupted, and releases the lock when it ends.
+    /// Sets how long tasks may keep handing off a lock before it is released. The time starts when the server grants
+    /// the lock. A section that is still running when this time is up is not interrupted, and releases the lock when it
+    /// ends.
     ///
     /// Defaults to 50 ms.
     pub fn max_hand_off_time(mut self, time: Duration) -> Self {

@@ -1,4 +1,4 @@
-//! The start of a pooled section, which waits in the queue, checks out a connection, and acquires the lock on the
+//! Starts a pooled section. The section waits in the queue, checks out a connection, and acquires the lock on the
 //! server.
 
 use std::{
