@@ -132,7 +132,8 @@ impl<'s> AsyncFixture<'s> {
         self.fixture.record_outcome(Outcome::Dropped);
     }
 
-    /// Measures how soon the lock is free while `conn` is still checked out. Then returns `conn` and checks the pool.
+    /// Measures how soon the lock is free while `conn` is still checked out. Then puts `conn` back into its pool, and
+    /// checks the pool.
     pub fn check_lock_and_pool(&self, conn: Conn) {
         self.fixture.measure_free_from_now();
         self.return_and_check_pool(conn);

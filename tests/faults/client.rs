@@ -18,7 +18,7 @@ pub fn scenarios() -> Vec<Scenario> {
         scenario("client_killed_while_holding", client_killed_while_holding, &[ProcessKilled])
             .free_within(AMPLE_TIME)
             .since("the kill"),
-        // The server may grant the lock to the dead client's session before it notices the disconnect, so the lock may
+        // The server may grant the lock to the dead client's session before noticing the disconnect, so the lock may
         // not be free at once.
         scenario("client_killed_while_waiting", client_killed_while_waiting, &[ProcessKilled])
             .free_within(AMPLE_TIME)

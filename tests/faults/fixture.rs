@@ -282,7 +282,6 @@ impl Fixture {
         }
     }
 
-    /// Adds a note to the report.
     pub fn note(&self, note: String) {
         self.observe().notes.push(note);
     }
@@ -322,7 +321,7 @@ impl Fixture {
         waited
     }
 
-    /// Releases the rival's lock, and then records how long another session has to wait for it.
+    /// Releases the rival's lock, and then records how long another session has to wait for that lock.
     pub fn release_and_measure(&self, rival: Rival) {
         self.release_rival(rival);
         self.measure_free_from_now();
@@ -361,9 +360,9 @@ impl Fixture {
         self.sessions.lock().unwrap().push(session);
     }
 
-    /// Checks that the pool recovered in time. The first section after the fault, which began at `start` and ran on
-    /// `session`, must have ended within `AMPLE_TIME`. Replaced sessions must also end within `AMPLE_TIME`, leaving at
-    /// most one session per pool. `known` is true if the pool kept its connection.
+    /// Checks that the pool recovered in time. The first section after the fault began at `start` and ran on `session`.
+    /// That section must have ended within `AMPLE_TIME`. Replaced sessions must also end within `AMPLE_TIME`, leaving
+    /// at most one session per pool. `known` is true if the pool kept its connection.
     pub fn check_recovery(&self, known: bool, session: u64, start: Instant) {
         self.check(start.elapsed() < AMPLE_TIME, "the next section came too late");
         let earlier: String = self.sessions.lock().unwrap().drain(..).map(|id| format!(", {id}")).collect();
@@ -377,7 +376,8 @@ impl Fixture {
         self.observe().pool.insert(if known { PoolConnection::Kept } else { PoolConnection::Replaced });
     }
 
-    /// Measures how soon the lock is free while `conn` is still checked out. Then returns `conn` and checks the pool.
+    /// Measures how soon the lock is free while `conn` is still checked out. Then puts `conn` back into its pool, and
+    /// checks the pool.
     pub fn check_lock_and_pool(&self, conn: Checkout, pool: &Connections) {
         self.measure_free_from_now();
         drop(conn);

@@ -22,8 +22,8 @@ use crate::{
 
 pub const PING_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The idle limit in the scenarios that let the server end a silent session. It is this long because a busy machine can
-/// delay the pings by seconds.
+/// The idle limit in the scenarios that let the server end a silent session. The limit is generous because a busy
+/// machine can delay the pings by seconds.
 pub const IDLE_LIMIT: Duration = Duration::from_secs(10);
 pub const FREE_WHEN_IDLE: Duration = IDLE_LIMIT.saturating_add(AMPLE_TIME);
 
@@ -88,8 +88,8 @@ fn connection_killed(fixture: &Fixture) {
     fixture.check_lock_and_pool(conn, &pool);
 }
 
-/// Holds a guard for twice its idle limit. The limit is as long as 30 seconds because the lock counts as lost if the
-/// machine ever stalls for two thirds of it.
+/// Holds a guard for twice its idle limit. The lock counts as lost if the machine ever stalls for two thirds of the
+/// limit, so the test uses a generous limit of 30 seconds.
 fn kept_alive_for_a_minute(fixture: &Fixture) {
     let pool = fixture.pool();
     let (conn, session_id) = fixture.checkout(&pool);

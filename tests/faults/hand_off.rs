@@ -23,8 +23,8 @@ use crate::{
 
 pub fn scenarios() -> Vec<Scenario> {
     vec![
-        // One of the two sections returns `Lost`. It is the second one if the server confirms the lock for the
-        // hand-off before it notices the kill.
+        // One of the two sections returns `Lost`. If the server confirms the lock for the hand-off before noticing the
+        // kill, the second section gets that error.
         scenario("connection_killed_at_the_hand_off", connection_killed, &[Lost, Ok])
             .free_within(AMPLE_TIME)
             .pool(&[Replaced]),
@@ -40,8 +40,8 @@ pub fn scenarios() -> Vec<Scenario> {
             .free_within(AMPLE_TIME)
             .pool(&[Replaced]),
         scenario("network_reset_at_the_hand_off", reset, &[Lost, Ok]).free_within(AMPLE_TIME).pool(&[Replaced]),
-        // The first section keeps the lock for a waiter that times out before the hand-off. The lock must still be
-        // released.
+        // The first section keeps the lock for a waiter that times out before the hand-off. The lock must be released
+        // anyway.
         scenario("next_one_gives_up_at_the_hand_off", next_one_gives_up, &[Ok, Timeout]).pool(&[Kept]),
     ]
 }
@@ -51,7 +51,7 @@ fn locks(pool: &Connections) -> Locks {
     NamedLockPool::builder(pool.clone()).max_hand_offs(u32::MAX).max_hand_off_time(PATIENCE).build()
 }
 
-/// Runs two sections, of which the second waits in the queue for up to `timeout`. The first section's closure calls
+/// Runs two sections. The second section waits in the queue for up to `timeout`. The first section's closure calls
 /// `at_end` once the second is waiting. The second section's closure calls `in_next`.
 fn two_in_line(
     fixture: &Fixture,
@@ -95,8 +95,8 @@ fn connection_killed(fixture: &Fixture) {
     }
 }
 
-/// Sends `KILL QUERY` repeatedly between the first section's closure and the second section's closure. Repeats this
-/// until enough statements have been interrupted, or time runs out.
+/// In each round, sends `KILL QUERY` repeatedly after the first section's closure ends and before the second section's
+/// closure starts. Rounds continue until enough statements have been interrupted, or time runs out.
 fn query_killed(fixture: &Fixture) {
     const ENOUGH: u32 = 50;
     let pool = fixture.pool();
@@ -163,8 +163,9 @@ fn partition_then_closed(fixture: &Fixture) {
 }
 
 fn next_one_gives_up(fixture: &Fixture) {
-    // The second section's timeout must be long enough for the test to see it in the queue, even on a busy machine. It
-    // must be under 10 seconds, after which that section would overtake the first.
+    // The second section's timeout must be long enough for the test to see the section in the queue, even on a busy
+    // machine. The timeout must also be under 10 seconds, because after 10 seconds the second section would overtake
+    // the first.
     with_partition(fixture, Duration::from_secs(6), |network, locks| {
         wait_until("the next one to give up", || waiting(fixture, locks) == 0);
         network.resume();

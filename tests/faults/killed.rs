@@ -35,7 +35,7 @@ pub fn scenarios() -> Vec<Scenario> {
         scenario("connection_killed_during_a_statement", connection_killed_during_a_statement, &[WorkFailed])
             .free_within(AMPLE_TIME)
             .pool(&[Replaced]),
-        // The section returns `Ok` if the server confirms the release before it notices the kill.
+        // The section returns `Ok` if the server confirms the release before noticing the kill.
         scenario("connection_killed_between_work_and_release", connection_killed_before_the_release, &[Lost])
             .allowed(&[Ok])
             .free_within(AMPLE_TIME)
@@ -44,9 +44,9 @@ pub fn scenarios() -> Vec<Scenario> {
             .since("the holder's release")
             .pool(&[Kept]),
         scenario("query_killed_during_a_statement", query_killed_during_a_statement, &[WorkFailed]).pool(&[Kept]),
-        // An interrupted acquire may still have got the lock. The crate then releases the lock, or ends the session
-        // and returns `Broken`. If the kill hits a release that has already taken effect, the release can't be
-        // confirmed, so the section returns `Lost`.
+        // An interrupted acquire may still have got the lock. The crate then either releases the lock or ends the
+        // session. If the crate ends the session, the section returns `Broken`. If the kill hits a release that has
+        // already taken effect, the release can't be confirmed, so the section returns `Lost`.
         scenario("query_killed_at_the_moment_of_the_grant", query_killed_at_the_grant, &[Ok, Interrupted])
             .allowed(&[Lost, Broken])
             .free_within(AMPLE_TIME)
@@ -107,7 +107,8 @@ pub fn query_killed_during_a_statement(fixture: &Fixture) {
     during_a_statement(fixture, |session_id| fixture.kill_query(session_id));
 }
 
-/// Runs many rounds, because `KILL` returns before the session has ended, and so races with the release.
+/// `KILL` returns before the session has ended, so the end of the session races with the release. The scenario
+/// therefore runs many rounds.
 pub fn connection_killed_before_the_release(fixture: &Fixture) {
     for _ in 0..40 {
         let pool = fixture.pool();
@@ -170,8 +171,8 @@ fn query_killed_at_the_grant(fixture: &Fixture) {
     fixture.check_lock_and_pool(conn, &pool);
 }
 
-/// Sends `KILL QUERY` repeatedly from the end of the closure until the section returns. Repeats this until enough
-/// releases have been interrupted, or time runs out.
+/// In each round, sends `KILL QUERY` repeatedly from the end of the closure until the section returns. Rounds continue
+/// until enough releases have been interrupted, or time runs out.
 fn query_killed_at_the_release(fixture: &Fixture) {
     const ENOUGH: u32 = 50;
     let pool = fixture.pool();

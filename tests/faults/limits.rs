@@ -38,7 +38,8 @@ pub fn scenarios() -> Vec<Scenario> {
             .allowed(if mysql { &[Broken] } else { &[] })
             .free_within(if mysql { AMPLE_TIME } else { AT_ONCE })
             .pool(if mysql { &[Kept, Replaced] } else { &[Kept] }),
-        // When the server resumes, the timeout and the grant are both due. The timeout usually wins.
+        // When the server resumes, the waiter's timeout has expired and the holder's release is pending. The waiter
+        // usually times out instead of getting the lock.
         scenario("time_limit_and_grant_in_one_moment", time_limit_and_grant, &[Timeout])
             .allowed(if mysql { &[Ok, Broken] } else { &[Ok] })
             .free_within(if mysql { AMPLE_TIME } else { AT_ONCE })
@@ -60,8 +61,8 @@ fn wait_timeout_passes(fixture: &Fixture) {
     fixture.check_lock_and_pool(conn, &pool);
 }
 
-/// Sets a time limit for every statement of the session. The limit is as long as 5 seconds so that only the wait for
-/// the lock exceeds it, even on a busy machine.
+/// Sets a time limit for every statement of the session. With a limit of 5 seconds, only the wait for the lock is cut
+/// short, even on a busy machine.
 fn statement_time_limit(fixture: &Fixture) {
     let (pool, rival) = (fixture.pool(), fixture.rival());
     let (mut conn, _) = fixture.checkout(&pool);

@@ -44,8 +44,7 @@ pub fn scenarios() -> Vec<Scenario> {
             .free_within(AMPLE_TIME)
             .since("the reset")
             .pool(&[Replaced]),
-        // The server may grant the lock to the session before it notices the reset, so the lock may not be free at
-        // once.
+        // The server may grant the lock to the session before noticing the reset, so the lock may not be free at once.
         scenario("network_reset_while_waiting", reset_while_waiting, &[Broken])
             .free_within(AMPLE_TIME)
             .since("the holder's release")

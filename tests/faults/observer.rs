@@ -16,7 +16,7 @@ use crate::{
     sql::{holder, id},
 };
 
-/// Counts the lock statements that failed, and those failures after which the session held the lock.
+/// Counts the lock statements that failed. Separately counts the failures after which the session held the lock.
 #[derive(Clone, Default)]
 pub struct Failures {
     all: Arc<AtomicU32>,

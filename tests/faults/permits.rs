@@ -1,5 +1,5 @@
-//! Scenarios for permits, and for shared locks in exclusive mode. They cover the same faults as for any lock, and
-//! faults that hit the first waiter while another waiter is queued behind it.
+//! Scenarios for permits, and for shared locks in exclusive mode. Some scenarios repeat the faults that are tested for
+//! an ordinary lock. In others, a fault hits the first waiter while a second waiter is queued.
 
 use std::{
     thread::{self, Scope, ScopedJoinHandle},
@@ -24,17 +24,17 @@ use crate::{
 /// connected.
 const DISCONNECT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The timeout of a waiter whose connection is cut without the server noticing. It must not expire before the test has
-/// cut the connection.
+/// The timeout of a waiter whose connection is cut without the server noticing. The timeout must not expire before the
+/// test has cut the connection.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The `wait_timeout` of a waiter whose connection will be cut. It must exceed any pause between two of the waiter's
-/// statements.
+/// The `wait_timeout` of a waiter whose connection will be cut. The value must exceed any pause between two of the
+/// waiter's statements.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub fn scenarios() -> Vec<Scenario> {
     vec![
-        // These scenarios are slow because they wait for timeouts, so they start first.
+        // The first scenarios in this list wait for timeouts. They start first because they are slow.
         scenario("permit_first_in_line_network_partition_for_ever", first_waiter_partitioned, &[Broken, Ok])
             .with_kind(Permit)
             .free_within(WAIT_TIMEOUT + AMPLE_TIME)
@@ -222,7 +222,8 @@ pub fn scenarios() -> Vec<Scenario> {
     ]
 }
 
-/// A section that waits behind another section. Its thread returns the time at which the closure began, if it ran.
+/// A section that waits behind another section. `thread` returns the time at which the closure began, or `None` if the
+/// closure never ran.
 struct NextWaiter<'scope> {
     id: u64,
     thread: ScopedJoinHandle<'scope, Option<Instant>>,
@@ -271,7 +272,8 @@ fn holder_killed(fixture: &Fixture) {
             until_in_line(fixture, &waiter);
             next = Some((waiter, Instant::now()));
             fixture.kill(session_id);
-            // The server may still confirm a release between its response to `KILL` and the end of the session.
+            // Wait until the killed session has ended. Until then, the server may still confirm a release, even though
+            // it has already responded to `KILL`.
             fixture.until_gone(session_id);
             Result::Ok(())
         });
@@ -311,8 +313,8 @@ fn let_waiter_through(fixture: &Fixture, waiter: NextWaiter<'_>, rival: Rival, i
     }
 }
 
-/// Queues two waiters behind a rival that holds the lock, and calls `interrupt`. Its arguments are the first waiter's
-/// session id, and a function that returns whether that waiter's section has ended.
+/// Queues two waiters behind a rival that holds the lock, and calls `interrupt`. `interrupt` receives the first
+/// waiter's session id and a function. The function returns whether that waiter's section has ended.
 fn interrupt_first_waiter(fixture: &Fixture, pool: &Connections, interrupt: impl FnOnce(u64, &dyn Fn() -> bool)) {
     interrupt_first_waiter_with(fixture, pool, PATIENCE, |_| (), interrupt);
 }

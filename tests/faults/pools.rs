@@ -1,5 +1,5 @@
-//! Scenarios for pools that make recovery harder. Such a pool has only one connection, does not test connections at
-//! checkout, or does not close the connections that it removes.
+//! Scenarios for pools that make recovery harder. One pool has only a single connection, another doesn't test
+//! connections at checkout, and a third doesn't close the connections that it removes.
 
 use std::{
     sync::{Arc, Mutex},
@@ -22,7 +22,8 @@ use crate::{
 
 pub fn scenarios() -> Vec<Scenario> {
     vec![
-        // A second caller is waiting for the pool's only connection when that connection dies. It must get a new one.
+        // A second caller is waiting for the pool's only connection when that connection dies. The caller must get a
+        // new connection.
         scenario("pool_of_one_with_a_caller_waiting", pool_of_one_with_a_caller_waiting, &[Lost])
             .free_within(AMPLE_TIME)
             .pool(&[Replaced]),

@@ -18,8 +18,8 @@ use crate::{
 /// The payload of deliberate panics.
 pub const ON_PURPOSE: &str = "on purpose";
 
-/// The time limit for one scenario. It must exceed every wait in a scenario, and on a busy machine just starting a
-/// second server can take minutes.
+/// The time limit for one scenario. It must exceed every wait in a scenario. On a busy machine, even the wait for a
+/// second server to start can take minutes.
 const LIMIT: Duration = Duration::from_secs(30 * 60);
 
 pub fn silence_panics_on_purpose() {

@@ -29,14 +29,14 @@ pub struct Scenario {
 pub struct Expected {
     /// The outcomes that the caller must see at least once each.
     pub required: &'static [Outcome],
-    /// Further outcomes that the caller may see.
+    /// The outcomes that the caller may see in addition to the `required` ones.
     pub allowed: &'static [Outcome],
     /// The longest time until the lock is free, measured from the event in `since`.
     pub free_within: Duration,
     /// The event from which `free_within` is measured, as text for the report.
     pub since: &'static str,
-    /// Whether the pool may keep its connection after the fault, replace it, or do either. Empty if the scenario has
-    /// no pool.
+    /// The permitted results for the pool's connection after the fault: kept, replaced, or either. The list is empty
+    /// if the scenario has no pool.
     pub pool: &'static [PoolConnection],
     pub server: ServerImpact,
 }

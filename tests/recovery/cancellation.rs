@@ -30,7 +30,8 @@ fn encrypted_url(database: &Database) -> String {
     format!("{}?require_ssl={}&verify_ca=false&verify_identity=false", database.tcp_url(), has_tls())
 }
 
-/// Returns a pair for each kind of lock. Holding the pair's first lock makes a request for the second one wait.
+/// Returns a pair of locks for each kind of lock. While a pair's first lock is held, a request for its second lock has
+/// to wait.
 fn blockers_and_locks() -> [(NamedLock, NamedLock); 5] {
     let [one, first, second] = ["one", "a", "b"].map(unique_name);
     let (permits, shared) = (Permits::new(unique_name("p"), 1).unwrap(), || SharedLock::new(unique_name("s")).unwrap());
@@ -65,7 +66,8 @@ async fn cancelling_a_wait_on_a_borrowed_connection_ends_its_session_for_any_tim
             });
         }
     }
-    // Expect long waits from only four of the five kinds of lock. A waiter for a permit polls with short statements.
+    // Expect long waits for only four of the five kinds of lock. The fifth kind is a permit, whose waiters poll with
+    // short statements.
     let (long_waits, waiting) = (holders.len() as i64 * 4 / 5, format!("{WAITING} AND TIME >= 2"));
     until(PATIENCE, "all to wait", || sessions(&mut observer, &database, &waiting) >= long_waits).await;
     cancel.send(()).unwrap();
@@ -75,10 +77,10 @@ async fn cancelling_a_wait_on_a_borrowed_connection_ends_its_session_for_any_tim
 
 /// The default size of a bb8 pool.
 const POOL_SIZE: u32 = 10;
-/// The number of sessions beyond a pool's size that may still be closing.
+/// The number of sessions may exceed a pool's size by this much, because some sessions may still be closing.
 const CLOSING: u32 = 16;
 
-/// Sends 100 requests a second for each kind of busy lock, and cancels each request after 100 ms. Checks that the
+/// Sends 100 requests per second for each kind of busy lock, and cancels each request after 100 ms. Checks that the
 /// number of waiting sessions stays bounded, and that the pool works afterwards.
 async fn flood<P: ConnectionPool<Db>>(pool: P, database: &Database) {
     let (locks, blockers_and_locks, mut observer) = (NamedLockPool::new(pool), blockers_and_locks(), connect());
@@ -136,8 +138,8 @@ async fn the_next_task_inherits_the_wait_of_a_cancelled_one() {
 /// Sends up to `rate` requests a second for different busy locks, and cancels each after 300 ms. Also sends as many
 /// requests for free locks, which must succeed.
 ///
-/// After six seconds, returns the peak numbers of checked-out connections and of sessions waiting on the server.
-/// Neither number depends on the speed of the machine.
+/// After six seconds, returns the peak number of checked-out connections, and the peak number of waiting sessions on
+/// the server. Neither number depends on the speed of the machine.
 async fn mixed_traffic<P: ConnectionPool<Db>>(
     pool: P,
     in_use: impl Fn(&P) -> usize,

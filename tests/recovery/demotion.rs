@@ -194,8 +194,8 @@ fn a_former_leader_is_not_reelected_after_a_restart_with_innodb_read_only() {
     assert_eq!(number(&mut connect_to(&server), "SELECT @@read_only AS number"), Some(0));
     assert_read_only(election.campaign(SECOND));
 
-    // A candidate that has never seen a writable server may lead on this one. Its pings must not mistake the server for
-    // a writable one, or the second campaign would fail.
+    // A candidate that has never seen a writable server may become the leader on this read-only server. The leader's
+    // pings must not treat the server as writable. If they did, the candidate's second campaign would fail.
     let newcomer = candidate("newcomer", server.url());
     let leader = newcomer.campaign(AMPLE_TIME).unwrap();
     let elected = std::time::Instant::now();

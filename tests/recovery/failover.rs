@@ -78,8 +78,8 @@ async fn async_wait_forever_keeps_waiting_beyond_41_seconds_on_a_healthy_connect
     timeout(AMPLE_TIME, section).await.expect("the lock is free").unwrap();
 }
 
-/// Asserts that a second task gets the lock although the first task hangs. The first task hangs in the pool's checkout
-/// test if `hangs_in_checkout` is set, and otherwise in its wait for the lock.
+/// Asserts that a second task gets the lock although the first task hangs. If `hangs_in_checkout` is set, the first
+/// task hangs in the pool's checkout test. Otherwise, it hangs while waiting for the lock.
 async fn assert_next_task_is_served<P: ConnectionPool<Db>>(pool_of: impl Fn(&str) -> P, hangs_in_checkout: bool) {
     let (proxy, name, database) = (Proxy::to(server()), unique_name("hung"), testkit::database::database());
     let locks = nonblocking::pool::NamedLockPool::new(pool_of(&url_through(&proxy, &database)));
@@ -114,7 +114,7 @@ async fn an_async_pool_serves_the_next_task_when_the_first_hangs() {
     );
 }
 
-/// Tokio's clock is paused, so the times are exact on any machine.
+/// Tokio's clock is paused in this test, so the measured times are exact on any machine.
 #[tokio::test]
 async fn a_deadpool_checkout_fails_after_the_pools_own_wait_timeout() {
     let pool = deadpool_with_timeout(server().tcp_url(), PATIENCE);
@@ -187,8 +187,8 @@ fn a_thread_whose_release_hangs_after_a_panic_loses_its_turn() {
     locks.acquire(&lock.timeout(with_margin(11))).unwrap().release().unwrap();
 }
 
-/// The first thread gets its turn in the queue when `guard` is released, and then waits for lock `b`. That wait lasts
-/// longer than the time after which a thread that hangs in a release or a checkout would be overtaken.
+/// A thread that hangs in a release or a checkout is overtaken in the queue after a time limit. Here, the first thread
+/// gets its turn when `guard` is released, and then waits for lock `b` for longer than that limit.
 #[test]
 fn a_thread_that_uses_wait_forever_is_not_overtaken() {
     let assert_not_overtaken = |waits_on_server: bool| {

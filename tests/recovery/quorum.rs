@@ -48,9 +48,9 @@ fn a_lock_is_free_in_time_if_later_callers_fill_the_pool_of_its_frozen_home() {
     freeze_home::<1, 9>();
 }
 
-/// Starts `RUNNING` sections, and suspends their home node, which is the server that their closures are connected to.
-/// Then starts `LATER` more callers. Asserts that another client gets the running sections' locks in time, and that
-/// those sections return `Lost`.
+/// Starts `RUNNING` sections, and suspends their home node (the server on which the closures run their queries). Then
+/// starts `LATER` more callers. Asserts that another client gets the running sections' locks in time, and that those
+/// sections return `Lost`.
 fn freeze_home<const RUNNING: usize, const LATER: usize>() {
     let (servers, names) = (in_parallel(|_| start(&[])), [(); RUNNING].map(|()| unique_name("frozen")));
     let (quorum, elsewhere) = (quorum_of(&pools(&servers)), quorum_of(&pools(&servers)));
@@ -66,7 +66,8 @@ fn freeze_home<const RUNNING: usize, const LATER: usize>() {
         })
     };
     thread::scope(|scope| {
-        // The closures wait for this write lock. Unlike a barrier, it also lets them continue if the test panics.
+        // The closures block until this write lock is dropped. A panic in the test also drops the lock, whereas a
+        // barrier would leave the closures blocked.
         let freezing = frozen.write().unwrap();
         let hung = names.each_ref().map(|name| scope.spawn(|| hang(name)));
         (0..RUNNING).for_each(|_| has_begun.recv_timeout(PATIENCE).expect("a closure begins"));

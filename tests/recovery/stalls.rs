@@ -91,7 +91,7 @@ async fn still_holds_in_a_nested_section_of_a_pool_survives_a_stall() {
     assert!(holds.await.unwrap());
 }
 
-/// Tokio's clock is paused, so the times are exact on any machine.
+/// Tokio's clock is paused in this test, so the measured times are exact on any machine.
 #[tokio::test]
 async fn a_holder_times_out_after_two_thirds_of_its_idle_limit_and_other_connections_after_ten_seconds() {
     let (proxy, mut conn) = connection().await;

@@ -121,8 +121,8 @@ fn request_lock(locking: Locking, conn: &mut Conn, name: &str, timeout: Duration
     Ok(sql_query(query).bind::<Text, _>(name).get_result::<Response>(conn)?.response)
 }
 
-/// Releases the locks, and returns whether all of them were still held. A lock whose release fails with an error counts
-/// as held, because the error doesn't show that it was lost.
+/// Releases the locks, and returns whether all of them were still held. If a release fails with an error, the lock
+/// counts as held, because the error doesn't prove that the lock was lost.
 pub fn release(locking: Locking, conn: &mut Conn, names: &[impl AsRef<str>]) -> bool {
     let mut held = true;
     for name in names.iter().rev() {

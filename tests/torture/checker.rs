@@ -1,14 +1,15 @@
 //! Finds violations in the history of a run.
 //!
-//! A session runs its statements one at a time, and the server frees its locks only after the last one. So everything
-//! that a section wrote on the session that acquired the lock was written under that lock, even if the session was
-//! killed later. Two sections therefore must not overlap, whatever results they returned. Leaders are the exception,
-//! because they write on a second session. Two leaders may overlap unless both were told that they held the lock to the
-//! end.
+//! A session runs its statements one at a time, and the server frees the session's locks only after its last statement.
+//! A section writes on the session that acquired its lock. So all of the section's writes happened under that lock,
+//! even if the session was killed later. Two sections therefore must not overlap, whatever results they returned.
+//! Leaders are the exception, because they write on a second session. Two leaders may overlap unless both were told
+//! that they held the lock to the end.
 //!
-//! To cover permits and shared locks, each lock has a *capacity*, which is 1 or its number of permits. Each section has
-//! a *weight*, which is 1, the number of permits that it holds, or the whole capacity if it is exclusive. The total
-//! weight of concurrent sections must not exceed the capacity.
+//! To cover permits and shared locks, each lock has a *capacity* and each section has a *weight*. The capacity is the
+//! lock's number of permits, or 1 for an ordinary lock. A section with permits weighs as many permits as it holds. An
+//! exclusive section weighs the whole capacity, and any other section weighs 1. The total weight of concurrent sections
+//! must not exceed the capacity.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -141,8 +142,8 @@ fn missing_updates(history: &History) -> Vec<Violation> {
     let mut written: HashMap<u64, usize> = HashMap::new();
     history.writes.iter().for_each(|write| *written.entry(write.section).or_default() += 1);
     let count = |section: u64| written.get(&section).copied().unwrap_or(0);
-    // The updates of an inner section are rolled back if the outer section's transaction is. That is not a violation by
-    // the inner section. The outer section has the previous number, and is checked separately.
+    // A rollback of the outer section's transaction also removes the inner section's updates. That is not a violation
+    // by the inner section. The outer section is checked separately, and its id is one less than the inner section's.
     let is_rolled_back =
         |report: &Report| report.nested_in_same_lock && count(report.section.0) + count(report.section.0 - 1) == 0;
     let missing = |report: &&Report| {
@@ -177,8 +178,9 @@ fn check_report(report: &Report, history: &History) -> Option<Violation> {
     Some(Violation::new(kind, what).with(report))
 }
 
-/// Returns a violation if more sections were interrupted than `KILL` statements were sent. One `KILL` interrupts at
-/// most one section, so an excess means that a pool keeps handing out a dead connection that was not marked as broken.
+/// Returns a violation if the number of interrupted sections exceeds the number of `KILL` statements. One `KILL`
+/// interrupts at most one section, so an excess means that a pool keeps handing out a dead connection that was not
+/// marked as broken.
 fn dead_connections(history: &History) -> Option<Violation> {
     let is_interrupted = |report: &&Report| report.outcome == Outcome::Interrupted;
     let interrupted = history.reports.iter().filter(is_interrupted).count();

@@ -17,7 +17,8 @@ const FIRST: u64 = 1;
 const SECOND: u64 = 2;
 const THIRD: u64 = 3;
 
-/// The locks that a section with one permit should hold: one slot, with any number.
+/// A section with one permit should hold exactly one slot lock. The name omits the slot's number, because any slot will
+/// do.
 const ONE_PERMIT: [&str; 1] = ["torture:two:permit"];
 
 pub fn trials() -> Vec<Trial> {

@@ -57,8 +57,8 @@ impl Control {
     }
 
     pub fn is_running(&self) -> bool {
-        // The watchdog thread ends when this returns `false`. If a thread hangs after that, the parent detects the
-        // hang.
+        // The watchdog thread ends when this method returns `false`. If another thread hangs later, the parent process
+        // detects the hang.
         self.state().command != Command::Stop
     }
 
@@ -77,7 +77,8 @@ impl Control {
     fn set_command(&self, command: Command) {
         let mut state = self.state();
         state.command = command;
-        // If no thread has woken up since the previous pause, then no thread will send `Idle`, so send it here.
+        // If no thread has woken up since the previous pause, none of the threads will send `Idle`. Send the message
+        // here instead.
         if command == Command::Pause && state.waiting == state.threads {
             Message::Idle.send();
         }

@@ -125,8 +125,8 @@ impl FaultInjector {
         self.conn.batch_execute(sql).is_ok()
     }
 
-    /// Holds a lock until workers wait for it, then releases it and interrupts the waiters just as one of them is
-    /// granted the lock.
+    /// Holds a lock until workers wait for it. Then releases the lock, and interrupts the waiters just as the server
+    /// grants the lock to one of them.
     fn kill_at_grant(&mut self, victim: usize) -> bool {
         let locks = busy_locks();
         let name = locks[victim % locks.len()];

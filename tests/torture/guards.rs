@@ -87,8 +87,8 @@ fn run<G: Guard>(mut guard: G, transaction: bool, work: &mut Work<'_>) -> Sectio
     result_of_section(&value, guard.release().err().as_ref())
 }
 
-/// Releases a guard whose lock `keep_alive` reported as lost. A successful release would contradict that report, so it
-/// is a violation.
+/// Releases a guard after `keep_alive` has reported its lock as lost. A successful release would contradict that
+/// report, and therefore counts as a violation.
 fn release_lost<G: Guard>(guard: G) -> SectionResult {
     guard.release().err().as_ref().map_or_else(
         || {

@@ -11,8 +11,9 @@ use crate::{
 /// The number of a session's most recent sections that are printed with a violation.
 const SHOWN: usize = 3;
 
-/// Returns a violation for each session that killed itself or was closed by its pool, although it had no fault other
-/// than `KILL QUERY`. Sessions that ended because of a panic, a dropped future or an interrupted grant are exempt.
+/// Returns a violation for each healthy session that killed itself or was closed by its pool. A session is healthy if
+/// it had no fault other than `KILL QUERY`. A session is exempt if it ended because of a panic, a dropped future or an
+/// interrupted grant.
 pub fn find_killed(history: &History) -> Vec<Violation> {
     let reports = reports_by_connection(history);
     let violation_for = |connection: u64, what: String| {

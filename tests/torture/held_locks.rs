@@ -27,7 +27,7 @@ pub struct HeldLocks {
 }
 
 /// Reports a leak unless the session holds exactly the locks of these [kinds](crate::subject::Subject::kinds). Returns
-/// the session's id, or `None` if the query fails. The failure is otherwise ignored, because the section will notice a
+/// the session's id, or `None` if the query fails. A failed query is not reported, because the section will notice a
 /// broken connection.
 pub fn check_held_locks(conn: &mut Conn, kinds: &[&str], runner: SectionRunner<'_>) -> Option<u64> {
     report_leak(retry_on_error(|| sql_query(query()).get_result(conn)), kinds, runner)

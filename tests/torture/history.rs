@@ -54,7 +54,7 @@ pub enum Outcome {
 }
 
 impl Outcome {
-    /// Returns whether this outcome counts as one in which the closure ran.
+    /// Returns whether a section with this outcome is counted as having run its closure.
     pub fn ran(self) -> bool {
         self <= Self::Swapped
     }

@@ -1,9 +1,9 @@
 //! A thread in each worker process repeatedly campaigns for leadership, writes with its term as the fencing token, and
 //! resigns.
 //!
-//! A leader writes on a different connection from the one that holds its lock. Its events therefore only count if its
-//! resignation confirmed that it still held the lock. Even so, no leader may overwrite another leader's update, because
-//! the fence refuses writes with a stale term.
+//! A leader writes on a different connection from the one that holds its lock. The checker therefore counts a leader's
+//! events only if the resignation confirmed that the lock was still held. In any case, no leader may overwrite another
+//! leader's update, because the fence refuses writes with a stale term.
 
 use std::{
     thread,

@@ -28,8 +28,8 @@ struct Holder {
     state: Option<String>,
 }
 
-/// Returns a violation for each lock that is still held after `limit`. The wait gives the server time to end killed
-/// sessions, which takes less than `limit` even on a busy server.
+/// Returns a violation for each lock that is still held after `limit`. The wait lets the server end killed sessions.
+/// Even a busy server needs less than `limit` to do so.
 pub fn find(conn: &mut MysqlConnection, limit: Duration) -> QueryResult<Vec<Violation>> {
     let mut violations = Vec::new();
     let start = Instant::now();

@@ -149,7 +149,7 @@ fn finds_no_violation(seed: u64) -> Result<(), Failed> {
     }
 }
 
-/// Sets limits for the recovery time and the number of sessions that no run can meet, and expects a violation of each.
+/// Sets impossible limits for the recovery time and for the number of sessions, and expects a violation of each limit.
 fn finds_unavailability(seed: u64) -> Result<(), Failed> {
     let usual = Settings { sections: 1_000, ..quick_settings(Locking::Ours, seed) };
     for (settings, kind) in [

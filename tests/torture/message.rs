@@ -34,8 +34,8 @@ pub enum Message {
 
 impl Message {
     pub fn send(&self) {
-        // Write the whole line at once. Errors are ignored, because the end of the standard input tells the worker that
-        // the parent has exited.
+        // Write the whole line at once. Errors can be ignored: if the parent has exited, the worker finds out when its
+        // standard input ends.
         let _ = io::stdout().lock().write_all(format!("{self}\n").as_bytes());
     }
 

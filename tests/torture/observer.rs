@@ -98,8 +98,8 @@ impl Observer {
         sent.text += &error.map_or_else(String::new, |error| format!("{FAILED}{error}"));
     }
 
-    /// Returns whether the last statement is the ping of a checkout test, and is still running or has failed. A failed
-    /// ping is retried. If the checkout times out before the ping succeeds, deadpool drops the connection.
+    /// Returns whether the last statement is a checkout test's ping that has not succeeded yet. A failed ping is
+    /// retried. If the checkout times out before the ping succeeds, deadpool drops the connection.
     fn is_in_checkout_test(&self) -> bool {
         let has_succeeded = |sent: &Sent| sent.is_finished && !sent.text.contains(FAILED);
         self.sent.back().is_some_and(|sent| sent.text.starts_with(PING) && !has_succeeded(sent))
@@ -114,14 +114,15 @@ impl Observer {
         })
     }
 
-    /// Returns whether an acquire got no clear response although the session holds the lock. The crate then can't tell
+    /// Returns whether the session holds a lock after an acquire that got no clear response. The crate then can't tell
     /// whether an outer section had already acquired that lock.
     ///
-    /// For a permit, only the first statement can leave this doubt. A clear response to that statement shows which
-    /// locks the session held before.
+    /// When a permit is acquired, only the first statement can leave the crate in doubt about an outer section. A clear
+    /// response to that statement shows which locks the session held before.
     ///
-    /// This returns `true` only if the crate's follow-up query after the acquire succeeded. The crate makes up to
-    /// [`ATTEMPTS`] attempts at that query, so a smaller number of attempts shows that the last one succeeded.
+    /// After an unclear response, the crate sends a follow-up query. This function returns `true` only if that query
+    /// succeeded. The crate tries the query up to [`ATTEMPTS`] times, so if there were fewer attempts, the last attempt
+    /// succeeded.
     fn was_in_doubt(&self) -> bool {
         let mut sent = self.sent.iter().rev().skip_while(|sent| sent.kind.is_query());
         let Some(Sent { kind: StatementKind::GetLock | StatementKind::Enter, text, .. }) = sent.next() else {
@@ -185,8 +186,8 @@ impl Instrumentation for Observer {
             InstrumentationEvent::StartQuery { query, .. } => {
                 let text = query.to_string();
                 if text.contains(CLOSE) && self.is_acquiring() && !record_if_dropping(self.connection) {
-                    // A `NamedLockPool` continued the acquire of a dropped task, and now closes the connection because
-                    // no other task wants the lock.
+                    // A task was dropped during an acquire, and the `NamedLockPool` kept waiting for the lock. The pool
+                    // now closes the connection, because no other task wants the lock.
                     self.killed = true;
                     Message::GivenUp(GivenUp { connection: self.connection, free_after: Duration::ZERO }).send();
                 }

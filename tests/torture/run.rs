@@ -98,8 +98,8 @@ pub fn run(server: &Server, settings: &Settings) -> Result<Summary, Box<dyn Erro
     })
 }
 
-/// Returns the options for one worker. The workers differ in their transport, their use of `NamedLockPool`, and whether
-/// they test connections at checkout.
+/// Returns the options for one worker. The workers differ in their transport, their use of `NamedLockPool`, and their
+/// checkout test.
 fn worker_options(server: &Server, settings: &Settings, process: u8) -> WorkerOptions {
     let url = if process.is_multiple_of(2) { server.url() } else { server.tcp_url() };
     let lock_pool_threads = match (settings.locking, process % 4) {
@@ -180,7 +180,7 @@ fn check_availability(
     Ok(())
 }
 
-/// Pauses the workers, so that all connections return to their pools, and looks for leaked locks and missing sessions.
+/// Pauses the workers, so that all connections return to their pools. Then looks for leaked locks and missing sessions.
 /// Returns whether every worker paused and no lock was held.
 fn checkpoint(
     settings: &Settings,

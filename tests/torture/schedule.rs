@@ -36,7 +36,7 @@ pub struct PlannedFault {
     /// The delay since the previous fault.
     pub after: Duration,
     pub fault: Fault,
-    /// Selects the victim: this number, modulo the number of candidates, is the victim's index.
+    /// Selects the victim. The victim's index is this number modulo the number of candidates.
     pub victim: usize,
     /// How long `StopWorker` or `StopServer` pauses its process.
     pub time: Duration,

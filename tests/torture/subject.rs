@@ -12,7 +12,6 @@ use crate::tables::NAMES;
 /// The name and the number of permits of each semaphore. The numbers are small so that sections have to wait.
 pub const PERMITS: [(&str, u32); 2] = [("torture:two", 2), ("torture:three", 3)];
 
-/// The name of the `SharedLock`.
 pub const SHARED: &str = "torture:shared";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,7 +34,8 @@ pub struct Share {
     pub weight: u32,
 }
 
-/// Returns how many sections can hold the lock at once if each holds the smallest share.
+/// Returns the maximum number of sections that can hold the lock at once, assuming that each section holds the smallest
+/// share.
 pub fn capacity(name: &str) -> u32 {
     let permits = PERMITS.iter().find(|(permits, _)| *permits == name).map(|(_, count)| *count);
     permits.unwrap_or(if name == SHARED { SharedLock::MAX_SHARED } else { 1 })

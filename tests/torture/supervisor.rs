@@ -34,7 +34,7 @@ pub struct Supervisor {
     pub reports: Vec<Report>,
     /// The number of sections whose closure ran.
     pub ran: usize,
-    /// When a section of each process last succeeded.
+    /// For each process, the time of its last successful section.
     pub succeeded: Vec<Instant>,
     pub hand_offs: usize,
     pub violations: Vec<Violation>,
@@ -44,7 +44,8 @@ pub struct Supervisor {
     pub closed: Vec<Closed>,
     pub gone: Vec<Gone>,
     pub given_up: Vec<GivenUp>,
-    /// For each process, the `life` (restart count) in which it reported that it is idle, if it has.
+    /// For each process, the `life` (restart count) of the worker that reported being idle. An entry is `None` if
+    /// there was no such report.
     idle: Vec<Option<u16>>,
 }
 

@@ -19,8 +19,8 @@ use crate::{
 /// The names of the locks. Each lock protects a counter with the same name.
 pub const NAMES: [&str; 5] = ["torture:a", "torture:b", "torture:c", "torture:d", LEADER];
 
-/// The lock of the leader election. Ordinary sections only use the first [`SECTION_LOCKS`] entries of [`NAMES`], which
-/// exclude this lock.
+/// The lock of the leader election. Ordinary sections never acquire this lock, because they only use the first
+/// [`SECTION_LOCKS`] entries of [`NAMES`].
 pub const LEADER: &str = "torture:leader";
 pub const SECTION_LOCKS: usize = NAMES.len() - 1;
 
@@ -102,7 +102,6 @@ pub fn event<'a>(section: u64, share: Share, kind: &'a str) -> impl QueryFragmen
     diesel::insert_into(events::table).values(row)
 }
 
-/// Returns the statement that sets the counter of the lock `name`.
 pub fn update(name: &str, section: u64, value: i64) -> impl QueryFragment<Mysql> + QueryId + Send + '_ {
     diesel::update(counters::table.find(name)).set((counters::value.eq(value), counters::section.eq(section)))
 }

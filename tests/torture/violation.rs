@@ -6,11 +6,12 @@ use clap::ValueEnum;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, ValueEnum)]
 pub enum Kind {
-    /// More sections held a lock at the same time than it allows: two for a named lock, or more than there are permits.
+    /// A lock had too many holders at the same time. The limit is one section for a named lock, and the number of
+    /// permits for a semaphore.
     Overlap,
-    /// A section's result confirmed that it held the lock throughout, but the section overlapped with another.
+    /// A section overlapped with another, although its result confirmed that the lock was held throughout.
     FalseOk,
-    /// An update was overwritten by a section that had not read it, or is missing although its section returned `Ok`.
+    /// A section overwrote an update without having read it, or a section returned `Ok` but its update is missing.
     LostUpdate,
     /// A session holds a lock outside any section. This includes the locks that implement permits.
     Leak,

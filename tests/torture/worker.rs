@@ -165,7 +165,8 @@ fn run_on_checked_out_connection(pool: &Pool<Manager>, runner: SectionRunner<'_>
 /// Detects hangs by tracking when each thread started its current section.
 pub struct Watchdog {
     start: Instant,
-    /// When each thread's current section began, in milliseconds after `start`. The value is 0 between sections.
+    /// For each thread, the start time of its current section, in milliseconds after `start`. The value is 0 between
+    /// sections.
     started_at: Vec<AtomicU64>,
     numbers: Mutex<Vec<u32>>,
 }
@@ -192,7 +193,7 @@ impl Watchdog {
         self.started_at[usize::from(thread)].store(0, Ordering::Relaxed);
     }
 
-    /// Reports a thread that hangs and exits the process, because there is no other way to end that thread.
+    /// If a thread hangs, reports the hang and exits the process. There is no other way to end the hung thread.
     fn exit_on_hang(&self, options: &WorkerOptions, control: &Control) {
         while control.is_running() {
             thread::sleep(Duration::from_millis(100));

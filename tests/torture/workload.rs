@@ -57,7 +57,7 @@ pub struct TaskPlan {
 
 #[derive(Debug, Clone, Copy)]
 pub enum DropPoint {
-    /// Drops the future at the `Poll::Pending` with this index, counted from 0.
+    /// Drops the future when it returns `Poll::Pending` for the nth time, counting from 0.
     Wait(u32),
     After(Duration),
 }
@@ -150,7 +150,8 @@ impl Planner {
         }
     }
 
-    /// Plans a section inside `outer`. It acquires other locks, the same locks, or a mix of both.
+    /// Plans a section inside `outer`. The inner section acquires the same locks as `outer`, other locks, or a mix of
+    /// both.
     ///
     /// A section that requests a held lock is refused unless it is re-entrant. Inside a transaction, only a re-entrant
     /// section on locks that are already held can run.

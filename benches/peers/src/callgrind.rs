@@ -2,7 +2,8 @@
 
 use std::{collections::BTreeMap, env, fs, path::Path, process::Command};
 
-/// The library that an instruction belongs to, judged by the names of its object file, source file and function.
+/// The library that an instruction belongs to. The names of the instruction's object file, source file and function
+/// determine the library.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Origin {
     Ours,
@@ -11,7 +12,8 @@ pub enum Origin {
     Allocator,
     /// The rest of the C library, such as copying, comparing and system calls.
     CLibrary,
-    /// The benchmark itself, and the code from Rust's standard library that is not inlined into another origin.
+    /// The benchmark itself, and Rust's standard library. Standard library code that is inlined into another origin
+    /// counts towards that origin instead.
     RustLibrary,
 }
 
@@ -73,8 +75,8 @@ fn origin(object: &str, file: &str, function: &str) -> Origin {
         return Origin::CLibrary;
     }
     // Classify by source file first, because a function may contain code that was inlined from other crates. Code from
-    // the standard library is attributed to the function that contains it. A trait method belongs to the crate of its
-    // type, which comes first in a name such as `<OurType as DieselTrait>::function`.
+    // the standard library is attributed to the function that contains it. A trait method belongs to the crate of the
+    // implementing type. That type comes first in a name such as `<OurType as DieselTrait>::function`.
     let function = function.trim_start_matches(['<', '&']);
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the crate's folder");
     if Path::new(file).starts_with(root.join("src")) || file.starts_with("src/") {

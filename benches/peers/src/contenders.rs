@@ -92,7 +92,7 @@ fn by_hand(url: &str) -> Contender {
     })
 }
 
-/// Measures the lowest cost that any client can achieve. It omits all the checks that make a section safe.
+/// Measures the lowest cost that any client can achieve. This contender omits all the checks that make a section safe.
 fn c_client(url: &str) -> Contender {
     let conn = c_client::Connection::establish(url);
     let mut acquire = conn.prepare(c"SELECT GET_LOCK(?, ?)", &[Parameter::Text(NAME), Parameter::Seconds(&SECONDS)]);
@@ -103,8 +103,8 @@ fn c_client(url: &str) -> Contender {
     })
 }
 
-/// Measures the lowest cost with Diesel, by using typed queries, which Diesel caches. It omits all the checks that make
-/// a section safe.
+/// Measures the lowest cost that is possible with Diesel. This contender uses typed queries, which Diesel caches, and
+/// omits all the checks that make a section safe.
 fn typed(url: &str) -> Contender {
     let mut conn = connect(url);
     Contender::new("Diesel's typed queries, bare", move || {

@@ -34,8 +34,9 @@ struct Process {
     ticks: f64,
 }
 
-/// Returns the CPU ticks of all processes other than this one and its descendants. A child that was waited for counts
-/// towards its parent. The sum includes the time that the host has stolen from a virtual machine.
+/// Returns the CPU ticks of all processes other than this one and its descendants. Once a parent has waited for a
+/// child, the child's ticks count towards the parent. The sum includes the time that the host has stolen from a virtual
+/// machine.
 fn ticks_of_others() -> f64 {
     let mut processes: Vec<Process> = fs::read_dir("/proc")
         .expect("/proc, on Linux")

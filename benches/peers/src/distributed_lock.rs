@@ -10,7 +10,7 @@ use tokio::runtime;
 use crate::contenders::Contender;
 
 /// Sets up distributed-lock-mysql in its fastest configuration, with a reused lock object, one thread and no TLS. The
-/// pool doesn't test connections at checkout, but sqlx always tests them when they are returned.
+/// pool doesn't test connections at checkout, but sqlx always tests a connection that returns to the pool.
 pub fn contender(socket: &str) -> Contender {
     let runtime = runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let options = MySqlConnectOptions::new().username("root").socket(socket).ssl_mode(MySqlSslMode::Disabled);

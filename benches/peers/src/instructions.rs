@@ -14,12 +14,12 @@ use crate::{
 };
 
 /// Each contender runs once with `FEW` sections and once with `MANY`. Both runs connect and prepare statements, so the
-/// difference between them is the cost of the sections alone.
+/// difference between the two counts is the cost of the sections alone.
 const FEW: u64 = 100;
 const MANY: u64 = 600;
 
-/// The label of each origin. For async sections, the client library is mysql_async, and tokio counts as part of Rust's
-/// library.
+/// The label of each origin. For async sections, "client library" means mysql_async, and tokio counts as part of Rust's
+/// standard library.
 const PARTS: [(Origin, &str); 6] = [
     (Origin::Ours, "this crate"),
     (Origin::Diesel, "Diesel"),

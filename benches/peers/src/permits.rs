@@ -137,7 +137,7 @@ fn row_semaphore(conn: &mut MysqlConnection) {
 
 /// The measurements from one period in which all sessions ran concurrently.
 struct Run {
-    /// For each session, how long each of its sections waited.
+    /// One list per session, with the waiting time of each of that session's sections.
     waits: Vec<Vec<Duration>>,
     took: Duration,
 }

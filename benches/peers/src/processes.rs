@@ -1,5 +1,5 @@
-//! Measures the fairness of `NamedLockPool` when two processes with eight threads each compete for one lock. The
-//! results are the smaller share of the sections, and the longest wait.
+//! Measures the fairness of `NamedLockPool` when two processes with eight threads each compete for one lock. Reports
+//! the longest wait, and the share of all sections that the less successful process ran.
 
 use std::{
     env,
@@ -33,7 +33,8 @@ pub fn measure() -> Vec<Figure> {
     ]
 }
 
-/// Returns the smaller of the two processes' shares of the sections, in percent, and the longest wait in milliseconds.
+/// Returns two numbers: the percentage of all sections that the less successful process ran, and the longest wait in
+/// milliseconds.
 fn round(server: &Server) -> (f64, f64) {
     let mut processes = [(); 2].map(|()| Process::start(server.url()));
     processes.iter_mut().for_each(|process| assert_eq!(process.line(), "ready"));

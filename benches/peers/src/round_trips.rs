@@ -99,8 +99,9 @@ fn run_often(conn: &mut MysqlConnection) {
     assert!(matches!(outcome, Ok(JobOutcome::Ran(()))), "{outcome:?}");
 }
 
-/// Returns the fewest round trips that `work` needed in five calls. The first call also prepares statements. On a busy
-/// machine, a call may also need a separate statement for the remainder of a timeout.
+/// Returns the fewest round trips that `work` needed in five calls. The minimum is used because the first call also
+/// prepares statements. In addition, a call on a busy machine may need a separate statement to wait for the remainder
+/// of a timeout.
 fn count_round_trips(conn: &mut MysqlConnection, work: &dyn Fn(&mut MysqlConnection)) -> f64 {
     let count = |_| {
         let first = statement_counts(conn);

@@ -1,13 +1,14 @@
 //! Times the contenders in alternating batches, so that a temporary slowdown of the machine affects all of them.
 //!
-//! The order is shuffled in each round. Otherwise, one contender could always follow another that leaves the CPU caches
-//! cold, or leaves the server with connections to clean up.
+//! The order is shuffled in each round. Otherwise, one contender could always be slowed down by its predecessor, which
+//! may leave cold CPU caches or connections that the server has to clean up.
 
 use crate::contenders::Contender;
 
 pub const ROUNDS: usize = 301;
 
-/// Returns one list per round, which holds each contender's microseconds per section, in the order of `contenders`.
+/// Returns one list per round. Each list holds the microseconds per section of every contender, in the order of
+/// `contenders`.
 pub fn interleaved(contenders: &mut [Contender]) -> Vec<Vec<f64>> {
     let mut order: Vec<usize> = (0..contenders.len()).collect();
     let round = |_| {

@@ -58,8 +58,8 @@ fn on_mariadb_backend(url: &str) -> [Contender; 2] {
     ]
 }
 
-/// Asserts that no open connection uses TCP, for which the process list would show a port. PyMySQLLock's connections
-/// are too short-lived to appear there, so `section.py` checks its transport itself.
+/// Asserts that no open connection uses TCP. The process list shows a port for each TCP connection. PyMySQLLock's
+/// connections are too short-lived to appear in the list, so `section.py` checks their transport instead.
 fn assert_all_through_the_socket(url: &str) {
     let mut conn = MysqlConnection::establish(url).expect("one more connection");
     let by_tcp = "(SELECT COUNT(*) FROM information_schema.PROCESSLIST WHERE HOST LIKE '%:%')";

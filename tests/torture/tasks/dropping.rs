@@ -20,8 +20,8 @@ thread_local! {
     static GIVEN_UP: RefCell<BTreeSet<u64>> = const { RefCell::new(BTreeSet::new()) };
 }
 
-/// Records `session` as ended by a drop if this thread is dropping a future or is panicking, and returns whether it
-/// did. The observer calls this when a session kills itself or is closed.
+/// If this thread is dropping a future or is panicking, records that a drop ended `session` and returns `true`. The
+/// observer calls this when a session kills itself or is closed.
 pub fn record_if_dropping(session: u64) -> bool {
     let is_dropping = IS_DROPPING.get() || thread::panicking();
     is_dropping && {

@@ -22,8 +22,8 @@ use crate::{
 pub type Bb8 = bb8::Pool<AsyncMysqlConnection>;
 pub type Deadpool = deadpool::Pool<AsyncMysqlConnection>;
 
-/// Evaluates `$query` again after an error. This is a macro because a function would need a closure, and the futures of
-/// callers that are generic over the connection would then not be `Send`.
+/// Evaluates `$query` again after an error. This is a macro because a function would need a closure. With a closure, a
+/// caller that is generic over the connection would return a future that is not `Send`.
 macro_rules! retry_on_error {
     ($query:expr) => {{
         // `KILL QUERY` may interrupt many consecutive attempts.
