@@ -36,8 +36,8 @@ fn allocations(work: impl Fn(&mut DbConnection)) -> u64 {
     allocation_counter::measure(|| work(&mut conn)).count_total
 }
 
-/// Counts the allocations of two plain Diesel statements that have the same number and types of parameters and columns
-/// as a section's acquire and release.
+/// Counts the allocations of two plain Diesel statements that imitate a section's acquire and release. Their parameters
+/// and columns match those of the real statements in number and type.
 fn allocations_of_two_statements(name: &str) -> u64 {
     let count = allocations(|conn| {
         let acquire = select((coalesce(is_used_lock(name), is_used_lock(name)), get_lock(name, 20_u32)));

@@ -54,7 +54,6 @@ fn sql_appears_only_in_the_designated_modules() {
     }
 }
 
-/// Lists the Rust files in `folder` and its subfolders.
 fn rust_files(folder: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
     let (folders, others): (Vec<_>, Vec<_>) = entries.partition(|path| path.is_dir());

@@ -1,5 +1,5 @@
-//! Tests that generic code still works if its trait bounds name no backend. This file is built here with the `mariadb`
-//! feature, and by `tests/compat/recipes` without that feature, on Diesel 2.3.
+//! Tests that generic code still works if its trait bounds name no backend. This crate builds the file with the
+//! `mariadb` feature. `tests/compat/recipes` also builds it, on Diesel 2.3 and without that feature.
 
 use diesel::{
     dsl::sql,

@@ -1,4 +1,4 @@
-//! Tests that the documentation's links, code listings and list of examples match the repository.
+//! Tests that the documentation matches the repository. The tests check links, code listings and the list of examples.
 
 use std::{
     fs,
@@ -18,8 +18,8 @@ fn the_readme_links_to_every_page() {
     }
 }
 
-/// The pages are also built by rustdoc. Without an entry in `src/docs/links.md`, a link there would point to a file
-/// that rustdoc doesn't have.
+/// rustdoc also renders the pages in `docs/`. If a link has no entry in `src/docs/links.md`, rustdoc's version of the
+/// page links to a file that doesn't exist.
 #[test]
 fn every_link_between_pages_has_a_target_for_rustdoc() {
     let (pages, targets) = (files("docs", &["md"]).iter().map(read).collect::<String>(), read("src/docs/links.md"));

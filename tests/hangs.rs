@@ -12,7 +12,8 @@ fn a_test_that_hangs_is_killed_and_named() {
     if env::var_os("PLAYS_DEAD").is_some() {
         return thread::sleep(PATIENCE);
     }
-    // Try both output formats of the harness. With one thread, it prints a test's name before running the test.
+    // The test harness has two output formats, so try both. With a single thread, the harness prints a test's name
+    // before running the test.
     for threads in ["1", "2"] {
         let log = tempfile::NamedTempFile::new().unwrap();
         let status = Command::new("tests/watchdog")

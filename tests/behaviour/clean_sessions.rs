@@ -219,7 +219,6 @@ fn the_pool_replaces_a_connection_whose_hook_panics_at_check_in() {
     assert_free_soon(&name);
 }
 
-/// A custom manager that never reports a connection as broken.
 struct NeverBrokenManager(Manager);
 
 impl ManageConnection for NeverBrokenManager {
@@ -281,8 +280,8 @@ fn sections_and_hand_offs_work_on_clean_sessions() {
     assert_free(&name);
 }
 
-/// Returns whether a transaction on `conn` sees a row that another session commits meanwhile. It does at the level
-/// `READ COMMITTED`, but not at `REPEATABLE READ`.
+/// Returns whether a transaction on `conn` sees a row that another session commits meanwhile. The row is visible at the
+/// isolation level `READ COMMITTED`, but not at `REPEATABLE READ`.
 fn sees_concurrent_commits(conn: &mut DbConnection, table: &str) -> bool {
     conn.transaction(|conn| {
         let before = rows(conn, table);

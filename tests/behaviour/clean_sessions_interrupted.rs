@@ -12,8 +12,8 @@ use testkit::{common::*, logged::logged, round_trips::session_status};
 
 type CleanConnection = PooledConnection<CleanSessions<Manager>>;
 
-/// Calls `use_connection`, and then checks the connection in while a proxy interrupts the next `times` statements that
-/// contain `sql`.
+/// Calls `use_connection`, and then returns the connection to its pool. During that check-in, a proxy interrupts the
+/// next `times` statements that contain `sql`.
 ///
 /// Returns the logged warnings, whether the pool kept the connection, and the number of rollbacks during the check-in.
 fn interrupted_at_check_in(
@@ -41,8 +41,8 @@ fn rollbacks(conn: &mut CleanConnection) -> i64 {
     session_status(conn, "Com_rollback")
 }
 
-/// Patterns for the statements to interrupt. The empty pattern matches every statement. The other one matches the
-/// statement with which the crate detects an open transaction on MySQL.
+/// The SQL fragments that select which statements to interrupt. The empty fragment matches every statement. The other
+/// fragment matches the statement with which the crate detects an open transaction on MySQL.
 const STATEMENTS: [&str; 2] = ["", "SET @@transaction_isolation"];
 
 fn for_each_interruption(test: impl Fn(u32, &str)) {

@@ -76,10 +76,11 @@ fn different_names_and_timeouts_reuse_the_prepared_statements() {
     }
 }
 
-/// On MySQL, an expired fractional timeout is a statement error, which must not clear the statement cache.
+/// On MySQL, an expired fractional timeout makes the acquire statement fail. That failure must not clear the statement
+/// cache.
 ///
-/// The test needs its own server. While any session runs a statement with a character outside `utf8mb3`, MySQL fails
-/// the query for the holder's details, and that failure does clear the cache.
+/// The test needs its own server. On MySQL, the query for the holder's details fails while any session runs a statement
+/// with a character outside `utf8mb3`. A failure of that query does clear the cache.
 #[test]
 fn after_a_timeout_with_a_part_of_a_second_a_section_still_takes_two_round_trips() {
     let server = Server::start(server().product()).expect("a server");

@@ -1,5 +1,5 @@
-//! Makes each statement of a locked transaction fail in turn. The result must match the table's contents, and the lock
-//! must be free.
+//! Makes each statement of a locked transaction fail in turn. Each time, the transaction's result must agree with what
+//! was written to the table, and the lock must end up free.
 
 use diesel::{connection::SimpleConnection, result::Error};
 use diesel_named_lock::{NamedLock, NamedLockError};
@@ -21,8 +21,8 @@ fn a_transaction_is_committed_if_and_only_if_the_result_is_ok_or_lost() {
             });
             failure.finish(&mut conn);
             assert_free_soon(&name);
-            // If a transaction was left open, the connection's next user would commit it. Commit here as well, so
-            // that the count below includes any row of such a transaction.
+            // If a transaction was left open, the connection's next user would commit it. Imitate that user, so that
+            // the count below includes any row that the open transaction wrote.
             let _ = conn.batch_execute("COMMIT");
             let rows = number(&mut observer, &format!("SELECT COUNT(*) AS number FROM written WHERE name = '{name}'"));
             assert_eq!(rows == Some(1), matches!(result, Ok(()) | Err(NamedLockError::Lost { .. })), "{result:?}");

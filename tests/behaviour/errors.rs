@@ -21,8 +21,8 @@ fn holder_in(error: &NamedLockError) -> &SessionInfo {
     }
 }
 
-/// Provokes timeouts until the error includes the holder's database. MariaDB may omit a session's database and
-/// statement while other tests read the [`process_list`].
+/// Provokes timeouts until the error includes the holder's database. The retries are needed because MariaDB may omit a
+/// session's database and statement while other tests read the [`process_list`].
 fn timeout_error_with_details(name: &str) -> NamedLockError {
     wait_for_some("the holder's details", || {
         Some(timeout_error(&mut connect(), name)).filter(|error| holder_in(error).database.is_some())

@@ -1,5 +1,5 @@
-//! Tests the behaviour of servers, client libraries and Diesel that this crate relies on. If an upgrade changes such
-//! behaviour, a test here shows the cause.
+//! Tests the assumptions that this crate makes about servers, client libraries and Diesel. If an upgrade breaks one of
+//! these assumptions, a test here shows which one.
 
 use std::{
     fs,
@@ -73,8 +73,8 @@ fn accents_unicode_composition_and_trailing_spaces_distinguish_lock_names() {
     }
 }
 
-/// The servers disagree on non-ASCII names from a latin1 client, so a name shared with another program should be ASCII.
-/// This crate always sends UTF-8, whatever the session's character set is.
+/// MySQL and MariaDB interpret a non-ASCII name from a latin1 client differently, so a name that is shared with another
+/// program should be ASCII. This crate always sends UTF-8, whatever the session's character set is.
 #[test]
 fn a_latin1_client_matches_a_lock_name_by_utf8_bytes_on_mariadb_and_by_latin1_bytes_on_mysql() {
     let tail = unique_name("latin1");
@@ -87,8 +87,9 @@ fn a_latin1_client_matches_a_lock_name_by_utf8_bytes_on_mariadb_and_by_latin1_by
     }
 }
 
-/// `all_of` must sort names that MySQL treats as one lock into the same position. It therefore folds case with a fixed
-/// table (`name/folding.rs`), which holds the first character that `char::to_lowercase` returns.
+/// If MySQL treats two names as one lock, `all_of` must sort both names into the same position. `all_of` therefore
+/// folds case with a fixed table (`name/folding.rs`). The table maps each character to the first character that
+/// `char::to_lowercase` returns for it.
 #[test]
 fn characters_with_the_same_lowercase_on_the_server_have_the_same_lowercase_in_rust() {
     #[derive(QueryableByName)]
@@ -170,8 +171,8 @@ fn diesels_pool_closes_a_connection_whose_transaction_manager_is_in_error() {
     assert_ne!(id(&mut pool.get().unwrap()), before);
 }
 
-/// Because the pool would reuse a dead connection, the crate itself marks a connection as broken if its state is
-/// uncertain.
+/// Diesel's pool would reuse a dead connection. The crate therefore marks a connection as broken whenever the
+/// connection's state is uncertain.
 #[test]
 fn diesels_pool_does_not_notice_at_check_in_that_a_session_was_killed() {
     let pool = Pool::builder().max_size(1).test_on_check_out(false).build(Manager::new(server().url())).unwrap();

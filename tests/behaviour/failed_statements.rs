@@ -1,8 +1,9 @@
 //! Tests that a section can execute a cached statement that has failed earlier.
 //!
 //! The crate clears the statement cache after a failure, because the client library may otherwise hang or repeat the
-//! old error. Clearing takes extra round trips, so an error without a failed statement must not cause it. The exception
-//! is a connection with the application's own `Instrumentation` hook, on which every error clears the cache.
+//! old error. Clearing takes extra round trips, so the crate must keep the cache if the closure returns an error but no
+//! statement has failed. The exception is a connection with the application's own `Instrumentation` hook. On such a
+//! connection, every error clears the cache.
 
 use std::{
     cell::Cell,
@@ -35,7 +36,7 @@ type Pooled = PooledConnection<Manager>;
 type Query = fn(&mut Pooled) -> QueryResult<f64>;
 type Method = fn(&NamedLock, &Pool<Manager>, Query) -> QueryResult<f64>;
 
-/// The ways to run a section in which the crate sees whether the closure returned `Err`.
+/// The ways to run a section that let the crate see whether the closure returned `Err`.
 const FALLIBLE_METHODS: [Method; 11] = [
     |lock, pool, query| lock.run(&mut pool.get().unwrap(), query),
     |lock, pool, query| lock.try_run(&mut pool.get().unwrap(), query).map(Option::unwrap),
@@ -50,7 +51,7 @@ const FALLIBLE_METHODS: [Method; 11] = [
     |lock, pool, query| NamedLockPool::new(pool.clone()).acquire(lock)?.transaction(query),
 ];
 
-/// The ways to run a section in which the crate can't see the query's result.
+/// The ways to run a section that hide the query's result from the crate.
 const OTHER_METHODS: [Method; 4] = [
     |lock, pool, query| lock.section(&mut pool.get().unwrap(), query)?.value,
     |lock, pool, query| query(&mut lock.acquire(pool.get().unwrap()).unwrap()),
@@ -71,8 +72,8 @@ fn fail_without_sql_error(conn: &mut Pooled) -> QueryResult<f64> {
     succeeding_query(conn).and(Err(NotFound))
 }
 
-/// Runs `fail` in a section with each of the `methods`, and checks the result with `is_expected`. Then asserts that the
-/// same session can execute the failed statement again.
+/// Runs the query `fail` in a section, once with each of the `methods`, and checks the result with `is_expected`. After
+/// each section, asserts that the same session can execute the failed statement again.
 fn assert_cache_is_cleared(methods: &'static [Method], fail: Query, is_expected: fn(QueryResult<f64>) -> bool) {
     assert_no_hang(move || {
         let (lock, pool) = (lock(), pool_of_one());
@@ -238,8 +239,8 @@ fn a_failed_transaction_of_a_guard_can_be_retried() {
     });
 }
 
-/// Runs each query in its own section of a `NamedLockPool`, where each section hands the lock and the connection to the
-/// next. Returns the results, and the number of statements that the session has prepared.
+/// Runs each query in its own section of a `NamedLockPool`. Each section hands the lock and the connection to the next
+/// section. Returns the results, and the number of statements that the session has prepared.
 fn hand_off_between(is_grouped: bool, queries: &[Query]) -> (Vec<QueryResult<f64>>, i64) {
     let builder = NamedLockPool::builder(pool_of_one()).max_hand_off_time(NEVER);
     let (locks, lock) = (if is_grouped { builder.group_confirmation() } else { builder }.build(), lock());
@@ -274,8 +275,8 @@ fn an_error_without_a_failed_statement_keeps_the_cache_at_a_hand_off() {
     assert_eq!(prepared, hand_off_between(false, &[succeeding_query, succeeding_query]).1);
 }
 
-/// Returns how many statements are executed and prepared during `work`, including those that read the counters. `pool`
-/// must have only one connection.
+/// Returns how many statements are executed during `work`, and how many are prepared. Both numbers include the
+/// statements that read the counters. `pool` must have only one connection.
 fn round_trips_on(pool: &Pool<Manager>, work: impl FnOnce()) -> (i64, i64) {
     let counts = || statement_counts(&mut pool.get().unwrap());
     let before = counts();
@@ -294,8 +295,8 @@ fn an_error_without_a_failed_statement_costs_no_round_trip() {
         let fail = || assert_eq!(method(&lock, &pool, fail_without_sql_error), Err(NotFound));
         succeed();
         let (executed, prepared) = round_trips_on(&pool, succeed);
-        // The method at index 3 uses `prepared_transaction`. Its commit takes one round trip, but on failure it uses
-        // Diesel's `ROLLBACK`, which takes three.
+        // The method at index 3 uses `prepared_transaction`, which commits in one round trip. After an error, that
+        // method uses Diesel's `ROLLBACK`, which takes three round trips.
         let rollback = if index == 3 { 2 } else { 0 };
         assert_eq!(round_trips_on(&pool, fail), (executed + rollback, prepared), "method {index}");
         assert_eq!(round_trips_on(&pool, succeed), (executed, prepared), "method {index}");
@@ -343,7 +344,8 @@ fn application_hook(event: InstrumentationEvent<'_>) {
 
 #[test]
 fn an_application_hook_is_kept_and_makes_every_error_clear_the_cache() {
-    // The default hook applies to the whole process. A thread-local flag keeps it off the connections of other tests.
+    // Diesel's default hook applies to the whole process. The thread-local flag ensures that the connections of other
+    // tests don't get this hook.
     set_default_instrumentation(|| WANTS_DEFAULT_HOOK.get().then(|| Box::new(application_hook) as _)).unwrap();
     assert_no_hang(|| {
         let (lock, mut before, mut after) = (lock(), connect(), connect());
@@ -396,7 +398,7 @@ fn a_default_pool_stays_usable_through_200_row_deadlocks_and_row_lock_timeouts()
 }
 
 /// Provokes ten row deadlocks and ten row lock timeouts inside sections, and checks that the next section works after
-/// each one. Every caller gets its own lock name, and uses only the 20 members whose ids start at `first`.
+/// each one. Each call uses its own lock name, and only the 20 rows of `members` whose ids start at `first`.
 fn provoke_20_conflicts(database: &Database, pool: &Pool<Manager>, first: i32) {
     let (name, mut rival) = (LockName::new(unique_name("members")).unwrap(), database.connect());
     let [ours, theirs] = [first, first + 1].map(|id| format!("{id}@example.org"));

@@ -58,8 +58,8 @@ fn the_lock_is_free_after_a_hook_panics_at_the_acquire_or_the_release() {
     }
 }
 
-/// The inner section must not release the outer section's lock. It kills the session instead, so that the outer section
-/// can't continue without the lock.
+/// After the hook's panic, the inner section must not release the lock, because the outer section holds it. The inner
+/// section kills the session instead, so that the outer section can't continue without the lock.
 #[test]
 fn a_hook_panic_during_a_refused_re_entry_kills_the_outer_sections_session() {
     let (mut conn, name) = (connect(), unique_name("hook_outer"));

@@ -35,11 +35,11 @@ use testkit::round_trips::{round_trips_of, statement_counts};
 
 type Outcome<T> = Result<T, NamedLockError>;
 
-/// The limit is several seconds long, because a thread on a busy machine may stall for seconds, and such a stall must
-/// not end its session.
+/// The idle limit for these tests. It is several seconds long, because a thread on a busy machine may stall for
+/// seconds, and such a stall must not end the thread's session.
 const IDLE_LIMIT: Duration = Duration::from_secs(5);
-/// The extra time that the server may need to end a session after the idle limit, especially on a busy machine. The
-/// server's default timeouts are at least 30 seconds, so they can't make a test pass.
+/// The extra time that the server may need to end a session after the idle limit, especially on a busy machine. This
+/// margin is too short for a test to pass through the server's default timeouts, which are at least 30 seconds.
 const MARGIN: Duration = Duration::from_secs(10);
 
 fn limit(duration: Duration) -> IdleLimit {
@@ -50,8 +50,8 @@ fn limited(name: &str) -> NamedLock {
     limited_to(IDLE_LIMIT, name)
 }
 
-/// Returns a lock with the given idle limit. Tests whose session must survive pass `AMPLE_TIME`, which leaves room for
-/// delays on a busy machine.
+/// Returns a lock with the given idle limit. If a test's session must survive, pass `AMPLE_TIME` as the limit, to leave
+/// room for delays on a busy machine.
 fn limited_to(duration: Duration, name: &str) -> NamedLock {
     NamedLock::new(name).unwrap().timeout(AMPLE_TIME).idle_limit(duration)
 }
@@ -383,8 +383,8 @@ impl HandleLockEvent for HandOffs {
     }
 }
 
-/// If a `NamedLockPool` passed the held lock from one section to the next, the session would hold it without an idle
-/// limit in between.
+/// If a `NamedLockPool` passed the held lock from one section to the next, the session would have no idle limit between
+/// the two sections.
 #[test]
 fn a_section_with_an_idle_limit_takes_no_part_in_hand_offs() {
     let (pool, name, hand_offs) =

@@ -1,5 +1,5 @@
-//! Tests that a connection marked as broken does not stay in a pool whose manager always returns `false` from
-//! `has_broken`.
+//! Tests that a connection that is marked as broken is removed from its pool, even if the pool's manager always returns
+//! `false` from `has_broken`.
 
 use std::{
     mem,

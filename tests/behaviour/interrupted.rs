@@ -18,8 +18,8 @@ use testkit::{backend::DbConnection, common::*, interrupting::InterruptingProxy}
 
 type Outcome<T> = Result<T, NamedLockError>;
 
-/// Starts a section, and calls `disturb` with its connection id once it is waiting for the lock. Returns the section's
-/// outcome and its connection.
+/// Starts a section, and waits until it is waiting for the lock. Then calls `disturb` with the section's connection id.
+/// Returns the section's outcome and its connection.
 fn interrupt_waiter(name: &str, timeout: Duration, disturb: impl FnOnce(u64)) -> (Outcome<()>, DbConnection) {
     let mut conn = connect();
     let id = id(&mut conn);
@@ -75,8 +75,8 @@ fn a_session_killed_while_waiting_is_broken_and_the_pool_replaces_it() {
     assert_healthy(&pool, &name);
 }
 
-/// `max_statement_time` exists only on MariaDB. MySQL's `max_execution_time` does not end the wait, as the
-/// `session_settings` module tests.
+/// Only MariaDB has `max_statement_time`. MySQL has `max_execution_time` instead, which does not end the wait for a
+/// lock (see the `session_settings` module).
 #[test]
 fn max_statement_time_ends_the_wait_with_interrupted_instead_of_timeout() {
     if is_mysql() {
@@ -90,7 +90,8 @@ fn max_statement_time_ends_the_wait_with_interrupted_instead_of_timeout() {
         Err(NamedLockError::Interrupted { waited, .. }) => assert!(waited < AMPLE_TIME, "{waited:?}"),
         other => panic!("{other:?}"),
     }
-    // Remove the limit, because on a busy machine it could also interrupt a statement that isn't waiting for a lock.
+    // Remove the time limit, because on a busy machine it could also interrupt a statement that isn't waiting for a
+    // lock.
     conn.batch_execute("SET max_statement_time = 0").unwrap();
     drop(elsewhere);
     wait_until("the lock to be free", || holder(&name).is_none());
@@ -186,8 +187,8 @@ fn kill_queries_until(stop: &AtomicBool, id: u64) {
     }
 }
 
-/// Sends `KILL QUERY` in bursts of 15, with a pause after each burst. The crate tries a query 20 times, so one of the
-/// attempts falls into a pause and succeeds.
+/// Sends `KILL QUERY` in bursts of 15, with a pause after each burst. The crate tries a query up to 20 times, so one of
+/// its attempts runs during a pause and succeeds.
 fn kill_queries_in_bursts_until(stop: &AtomicBool, id: u64) {
     let mut killer = connect();
     while !stop.load(Ordering::Relaxed) {
@@ -288,8 +289,8 @@ fn queries_killed_at_any_moment_of_a_transaction_neither_hang_nor_leak() {
     });
 }
 
-/// The inner section acquires nothing, so an interruption never leaves any doubt that the lock belongs to the outer
-/// section.
+/// A re-entrant inner section acquires nothing. Even after an interruption, the crate therefore knows that the lock
+/// belongs to the outer section.
 #[test]
 fn kill_query_in_a_re_entrant_section_leaves_the_outer_lock_held() {
     with_time_limit("inner sections under KILL QUERY", || {
@@ -306,9 +307,9 @@ fn kill_query_in_a_re_entrant_section_leaves_the_outer_lock_held() {
                 while start.elapsed() < Duration::from_secs(1)
                     || (!counts.has_success_and_failure() && start.elapsed() < PATIENCE)
                 {
-                    // The query sleeps, because on MariaDB 10.5 `KILL QUERY` only interrupts statements that wait.
-                    // On MySQL 5.7, an interrupted `SLEEP` just returns 1. The `WHERE` clause turns that into a missing
-                    // row, so that the query still fails.
+                    // The query sleeps, because on MariaDB 10.5 `KILL QUERY` only interrupts statements that wait. On
+                    // MySQL 5.7, an interrupted `SLEEP` returns 1 instead of failing. The `WHERE` clause then matches
+                    // no row, so `get_result` still fails.
                     let sleep =
                         diesel::dsl::sql::<diesel::sql_types::Bool>("SELECT 1 FROM DUAL WHERE SLEEP(0.0005) = 0");
                     counts.add(lock.run(conn, |conn| Ok(sleep.get_result::<bool>(conn).map(drop)?)));

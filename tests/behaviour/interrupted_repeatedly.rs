@@ -190,8 +190,8 @@ fn an_interrupted_inner_acquire_does_not_affect_the_outer_section() {
     });
 }
 
-/// The crate can't tell whether the lock was just granted or was already held for an outer section, so it can't safely
-/// release the lock. docs/guarantees.md documents that the session is killed instead.
+/// The crate can't safely release the lock, because it can't tell whether the lock was just granted or an outer section
+/// already held it. The crate kills the session instead, as docs/guarantees.md documents.
 #[test]
 fn an_acquire_interrupted_after_the_grant_kills_the_session_and_loses_the_outer_lock() {
     let interrupted = Interrupted::new(1);
@@ -240,8 +240,8 @@ fn a_re_entrant_acquire_interrupted_after_the_grant_releases_the_lock_and_keeps_
     assert_eq!(id(&mut conn), own_id);
 }
 
-/// When the crate retries the release, it finds the lock free. It can't distinguish that from a lock that was lost
-/// during the section.
+/// When the crate retries the release, it finds the lock free. The crate can't tell whether its first attempt released
+/// the lock or the lock was lost during the section.
 #[test]
 fn a_release_interrupted_after_taking_effect_returns_lost_and_keeps_the_session() {
     let interrupted = Interrupted::new(1);
@@ -256,8 +256,8 @@ fn a_release_interrupted_after_taking_effect_returns_lost_and_keeps_the_session(
     assert_eq!((proxy.interrupted(), holder(name), id(&mut conn)), (1, None, own_id));
 }
 
-/// The inner section queries whether the session already holds its lock. The crate makes only 20 attempts, and the
-/// proxy interrupts all of them. docs/guarantees.md documents the result.
+/// The inner section sends a query to find out whether the session already holds its lock. The crate tries that query
+/// only 20 times, and the proxy interrupts every attempt. docs/guarantees.md documents the result.
 #[test]
 fn an_inner_section_that_runs_out_of_attempts_breaks_the_connection_and_loses_the_outer_lock() {
     const INTERRUPTS: u32 = 30;
@@ -290,7 +290,8 @@ fn a_session_that_cannot_release_is_killed_although_the_kill_is_interrupted() {
         let mut conn = interrupted.connect();
         let own_id = id(&mut conn);
         let outcome: Outcome<_> = interrupted.lock().run(&mut conn, |_| {
-            // The pattern also matches the `KILL` statement, which finds the session's id with `GET_LOCK`.
+            // The pattern `_LOCK(` also matches the crate's `KILL` statement, which uses `GET_LOCK` to find the
+            // session's id.
             interrupted.proxy.interrupt(RELEASES + times, "_LOCK(");
             Ok(())
         });
@@ -304,8 +305,8 @@ fn a_session_that_cannot_release_is_killed_although_the_kill_is_interrupted() {
     }
 }
 
-/// The pattern `ROLLBACK` interrupts Diesel's rollback. The empty pattern interrupts the query that the crate sends
-/// before the rollback.
+/// The proxy interrupts statements that contain `sql`. With `ROLLBACK`, it hits Diesel's rollback. With the empty
+/// string, it hits the query that the crate sends before the rollback.
 #[test]
 fn a_transaction_left_open_is_reported_although_its_rollback_is_interrupted() {
     for sql in ["", "ROLLBACK"] {

@@ -14,8 +14,9 @@ use testkit::{backend::DbConnection, common::*, interrupting::InterruptingProxy}
 
 const INTERRUPTION_COUNTS: [u32; 5] = [1, 2, 4, 5, 9];
 
-/// Runs a locked transaction whose closure returns `outcome`, and interrupts the `times` statements that follow the
-/// closure. Asserts that the lock is free and the session is still usable, and returns the section's result.
+/// Runs a transaction under a lock, with a closure that returns `outcome`. A proxy interrupts the next `times`
+/// statements after the closure. Asserts that the lock is free and the session is still usable, and returns the
+/// section's result.
 fn interrupted(times: u32, outcome: Result<(), Error>) -> Result<(), Error> {
     let (proxy, name) = (InterruptingProxy::to(server().tcp_url()), unique_name("interrupted_transaction"));
     let mut conn = DbConnection::establish(proxy.url()).expect("a connection through the proxy");
@@ -66,8 +67,8 @@ fn an_interrupted_commit_is_reported_and_keeps_the_session() {
     }
 }
 
-/// Runs a section whose closure rolls back its own Diesel transaction, and interrupts the next `times` statements that
-/// contain `sql`. The closure passes the resulting error through `handle_error`.
+/// Runs a section whose closure rolls back its own Diesel transaction. A proxy interrupts the next `times` statements
+/// that contain `sql`. The closure passes the resulting error through `handle_error`.
 ///
 /// Asserts that the session survives, but that the pool does not reuse the connection.
 fn interrupt_closures_rollback(
@@ -97,7 +98,8 @@ fn interrupt_closures_rollback(
     assert_eq!(holder(&name), None, "{context}");
     assert_eq!(id(&mut conn), session, "{context}: killed");
     assert_eq!(number(&mut conn, wait_timeout), idle_before, "{context}");
-    // Check that the transaction was rolled back. Another session must see this new row, but not the closure's row.
+    // Check that the transaction was rolled back. Another session must see the row that is inserted here, but not the
+    // row that the closure inserted.
     conn.batch_execute(&format!("INSERT INTO {table} VALUES (2)")).expect("a plain statement");
     assert_eq!(number(&mut connect(), &rows), Some(1), "{context}");
     let refused = conn.transaction(|_| QueryResult::Ok(()));

@@ -1,4 +1,4 @@
-//! Tests `keep_alive_while`, which pings a connection while a long closure runs without using it.
+//! Tests `keep_alive_while`, which pings a connection during a long-running closure that doesn't use the connection.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -24,8 +24,8 @@ use testkit::round_trips::{round_trips_of, statement_counter};
 type Outcome<T> = Result<T, NamedLockError>;
 
 const SHORT_INTERVAL: Duration = Duration::from_millis(10);
-/// An interval longer than any wait in these tests, so only the first ping is sent. It is still short enough that code
-/// which wrongly waits for it doesn't hang the suite.
+/// A ping interval that is longer than any wait in these tests, so only the first ping is sent. If a bug makes code
+/// wait for the whole interval, the wait is still too short to hang the suite.
 const LONG_INTERVAL: Duration = PATIENCE.saturating_add(AMPLE_TIME);
 
 #[track_caller]

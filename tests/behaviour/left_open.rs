@@ -54,8 +54,8 @@ fn a_rollback_that_the_accounts_limit_refuses_kills_the_session_and_frees_the_lo
     });
     assert!(matches!(outcome, Err(NamedLockError::Lost { source: Some(_), .. })), "{outcome:?}");
     assert_free_soon(&name);
-    // Check that the session was killed rather than left to expire. A live session would get the error about the query
-    // limit here.
+    // Check that the session was killed rather than left to expire. If the session were still alive, this statement
+    // would fail with the `max_queries_per_hour` error.
     let refused = conn.batch_execute("DO 0").unwrap_err().to_string();
     assert!(!refused.contains("max_queries_per_hour"), "{refused}");
     assert_eq!(number(&mut connect(), &format!("SELECT COUNT(*) AS number FROM {table}")), Some(0));

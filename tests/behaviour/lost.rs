@@ -308,8 +308,8 @@ fn the_closures_error_takes_precedence_over_a_failed_rollback() {
     assert_free(&name);
 }
 
-/// `with_named_lock_transaction` returns the error of the failed `COMMIT`, so the loss appears only in the log.
-/// `section` returns both errors.
+/// `with_named_lock_transaction` returns the error of the failed `COMMIT`, so the loss of the lock appears only in the
+/// log. The method `section` returns both errors.
 #[test]
 fn a_loss_hidden_by_a_failed_commit_is_logged_once_and_reported_by_section() {
     let name = unique_name("killed_in_transaction");

@@ -17,8 +17,8 @@ fn for_all<S: Strategy>(cases: u32, strategy: S, test: impl Fn(S::Value) -> Resu
     TestRunner::new(config).run(&strategy, test).unwrap_or_else(|failure| panic!("{failure}"));
 }
 
-/// Generates Unicode text of up to 69 characters, which crosses the limit of 64. Troublesome characters, such as NUL
-/// and quotes, are overrepresented.
+/// Generates Unicode text of up to 69 characters, so some texts exceed the limit of 64. Troublesome characters, such as
+/// NUL and quotes, are overrepresented.
 fn text() -> impl Strategy<Value = String> {
     let character = prop_oneof![
         4 => any::<char>(),
@@ -200,8 +200,9 @@ fn with_named_lock_accepts_str_string_and_lock_name() {
     }
 }
 
-/// Character set settings that could corrupt a name. Some of these sets read UTF-8 bytes as different characters, or as
-/// half of a character. `ucs2` can't be a client's character set, so it is set only for the connection.
+/// Character set settings that could corrupt a name. Some of these character sets read UTF-8 bytes as different
+/// characters, or as half of a character. `ucs2` can't be a client's character set, so it appears only in
+/// `character_set_connection`.
 const CHARACTER_SETS: [&str; 8] = [
     "NAMES latin1",
     "NAMES cp1251",

@@ -162,8 +162,8 @@ fn kill_query_interrupts_wait_forever() {
     let own_id = id(&mut conn);
     let (sender, receiver) = mpsc::channel();
     thread::scope(|scope| {
-        // The holder lives inside the scope, so a failed assertion releases the lock. Otherwise the scope would wait
-        // forever for the waiting thread.
+        // Create the holder inside the scope, so that a failed assertion drops it and releases the lock. Otherwise the
+        // scope would never end, because the thread would keep waiting for the lock.
         let _elsewhere = hold_elsewhere(&name);
         scope.spawn(|| {
             let lock = NamedLock::new(&name).unwrap().wait_forever();

@@ -75,7 +75,7 @@ fn an_inner_section_rolls_back_only_its_own_savepoints() {
 fn the_session_survives_if_an_implicit_commit_removes_an_inner_savepoint() {
     let (database, lock) = sales_table_and_lock();
     let outcome = lock.run_transaction(&mut database.connect(), |conn| {
-        // The section must also cope if the session records no error numbers.
+        // With this setting, the session records no error numbers. The section must cope without them.
         conn.batch_execute("SET max_error_count = 0")?;
         // `TRUNCATE` commits implicitly, which removes all savepoints.
         let left_open =

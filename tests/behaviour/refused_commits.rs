@@ -12,7 +12,8 @@ use testkit::{
 };
 
 /// Runs three transactions on a `NamedLockGuard`, and three on the guard of a `NamedLockPool`. Each transaction inserts
-/// its number. The first one also calls `refuse`, which must make it fail, and `allow` is called after that failure.
+/// its number. The first transaction also calls `refuse`, which must make that transaction fail. `allow` is called
+/// after the failure.
 fn assert_only_the_first_fails(
     url: &str,
     observer: &mut DbConnection,
@@ -69,8 +70,8 @@ fn an_interrupted_commit_does_not_affect_the_next_transactions() {
     }
 }
 
-/// After a failed `RELEASE SAVEPOINT`, every version of Diesel still counts the savepoint as open. Its next rollback
-/// therefore goes only to that savepoint, and doesn't end the transaction.
+/// After a failed `RELEASE SAVEPOINT`, every version of Diesel still counts the savepoint as open. Diesel's next
+/// rollback therefore goes only to that savepoint, and doesn't end the transaction.
 #[test]
 fn an_interrupted_release_of_a_savepoint_does_not_affect_the_next_transactions() {
     let database = database();

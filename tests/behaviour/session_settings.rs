@@ -202,8 +202,8 @@ fn a_timeout_is_reported_with_max_error_count_zero() {
     });
 }
 
-/// With `max_error_count = 0`, the crate can't read error numbers. MariaDB's deadlock error can still be recognised by
-/// its SQLSTATE. MySQL's can be recognised only by its number (3058), so it is reported as `Interrupted`.
+/// With `max_error_count = 0`, the crate can't read error numbers. On MariaDB, it still recognises a deadlock by the
+/// SQLSTATE. On MySQL, only the error number (3058) identifies a deadlock, so the crate reports `Interrupted`.
 #[test]
 fn a_deadlock_is_reported_as_a_transient_error_with_max_error_count_zero() {
     let (a, b, both_hold) = (unique_name("no_errors_a"), unique_name("no_errors_b"), Barrier::new(2));
@@ -243,8 +243,8 @@ fn a_deadlock_is_reported_as_a_transient_error_with_max_error_count_zero() {
 const STATEMENT_LIMIT: Duration = Duration::from_secs(1);
 const STATEMENT_LIMIT_SETTING: &str = "max_execution_time = 1000";
 
-/// `max_execution_time` exists only on MySQL. MariaDB's `max_statement_time` does end the wait, as the `interrupted`
-/// module tests.
+/// Tests that MySQL's `max_execution_time` does not end the wait for a lock. MariaDB has `max_statement_time` instead,
+/// which does end the wait (see the `interrupted` module).
 #[test]
 fn max_execution_time_does_not_shorten_any_wait() {
     if !is_mysql() {

@@ -75,8 +75,8 @@ fn the_locking_order_ignores_letter_case() {
     assert_eq!(folded(&mixed), ["a", "b"]);
 }
 
-/// MySQL treats each of these pairs as one lock. If the crate treated them as two names, two sections could acquire
-/// that lock at different points in their order, and deadlock.
+/// MySQL treats the two names of each pair as one lock. If the crate treated them as different locks, two sections
+/// could acquire their locks in different orders and deadlock.
 #[test]
 fn non_ascii_names_that_differ_only_in_letter_case_are_refused() {
     for (one, other) in [("ΟΔΟΣ", "οδοσ"), ("İX", "ix"), ("ÄÖÜ", "äöü")] {
@@ -118,8 +118,8 @@ fn all_locks_share_one_deadline() {
     let _last = hold_elsewhere(&names[2]);
     let mut conn = connect();
     let own_id = id(&mut conn);
-    // The first wait uses three quarters of the timeout. The timeout is long, so that even on a busy machine the rest
-    // of the section takes less than a full timeout.
+    // The wait for the first lock uses three quarters of the timeout. The timeout is long, so that the rest of the
+    // section takes less than one full timeout even on a busy machine.
     let timeout = Duration::from_secs(8);
     let lock = NamedLock::all_of(&names).unwrap().timeout(timeout);
     let (waited, for_the_last) = thread::scope(|scope| {

@@ -28,8 +28,8 @@ fn lock(names: &[String]) -> NamedLock {
     lock
 }
 
-/// The positions to test among twelve locks, which form a batch of ten and a batch of two. They are the first and last
-/// position of each batch, and one in the middle.
+/// The positions to test in a list of twelve locks. The locks form a batch of ten and a batch of two. The positions are
+/// both ends of each batch, and the middle of the first batch.
 const POSITIONS: [usize; 5] = [0, 4, 9, 10, 11];
 
 /// Counts the locks for which the SQL expression `condition` is true in the `observer` session. The word `name` in
@@ -58,8 +58,8 @@ fn each_batch_of_ten_locks_takes_one_round_trip_to_acquire_and_one_to_release() 
         let (mut conn, names) = (connect(), names(count));
         let own_id = id(&mut conn);
         let section = |conn: &mut DbConnection| lock(&names).run(conn, |_| Outcome::Ok(())).unwrap();
-        // A last batch of one lock uses the single-lock statements, which differ for whole-second and fractional
-        // timeouts. Prepare both variants before counting.
+        // If the last batch has only one lock, it uses the statements for a single lock. Those statements have one
+        // variant for whole-second timeouts and one for fractional timeouts. Prepare both variants before counting.
         for timeout in [AMPLE_TIME, AMPLE_TIME + Duration::from_millis(500)] {
             lock(&names[..1]).timeout(timeout).run(&mut conn, |_| Outcome::Ok(())).unwrap();
         }
@@ -82,9 +82,9 @@ fn the_acquire_is_prepared_once_whatever_the_number_of_locks() {
 
 #[test]
 fn only_the_earlier_locks_are_held_while_waiting_for_a_busy_lock() {
-    // `expected` counts the statements that acquire: one for each batch of up to ten locks, and one to wait for the
-    // busy lock. After the wait, a new batch starts with the next lock. A single remaining lock also takes one
-    // statement.
+    // `expected` is the number of statements needed to acquire all locks. Each batch of up to ten locks takes one
+    // statement, even a batch of one lock. The wait for the busy lock takes one more, and a new batch starts after that
+    // lock.
     for (busy, expected) in std::iter::zip(POSITIONS, [4, 3, 3, 4, 3]) {
         let names = names(12);
         let mut elsewhere = hold_elsewhere(&names[busy]);
@@ -93,8 +93,9 @@ fn only_the_earlier_locks_are_held_while_waiting_for_a_busy_lock() {
         let statements = thread::scope(|scope| {
             let section = scope.spawn(|| {
                 let baseline = [statement_counts(&mut conn).0, statement_counts(&mut conn).0];
-                // The number of statements depends on whether the remaining timeout is fractional. The extra 999 ms
-                // keep it fractional, unless the first response takes almost a second.
+                // The number of statements depends on whether the remaining timeout is a whole number of seconds.
+                // Adding 999 ms keeps the remaining timeout fractional, unless the first response takes almost a
+                // second.
                 let lock = lock(&names).timeout(AMPLE_TIME + Duration::from_millis(999));
                 let outcome: Outcome<_> = lock.run(&mut conn, |conn| Ok(statement_counts(conn).0));
                 outcome.unwrap() - baseline[1] - (baseline[1] - baseline[0])
@@ -274,8 +275,8 @@ fn repeated_kill_query_leaves_no_lock_held() {
     let (mut conn, mut observer) = (connect(), connect());
     let (session, stop) = (AtomicU64::new(id(&mut conn)), AtomicBool::new(false));
     let (mut ok, mut interrupted, mut killed) = (0, 0, 0);
-    // On a busy machine, `KILL QUERY` may never hit a short statement. To guarantee one interruption, make the first
-    // section wait for this holder, with half of its locks already acquired.
+    // On a busy machine, `KILL QUERY` may never hit a short statement. To guarantee one interruption, hold the seventh
+    // lock elsewhere. The first section then acquires half of its locks and has to wait.
     let mut first_holder = Some(hold_elsewhere(&names[6]));
     thread::scope(|scope| {
         scope.spawn(|| {

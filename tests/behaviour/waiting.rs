@@ -86,8 +86,8 @@ fn try_gives_none_for_a_lock_held_elsewhere_and_the_value_for_a_free_one() {
     assert_free(&name);
 }
 
-/// Starts a section on a new thread, and returns once it is waiting for the lock. Returns its connection id, and a
-/// channel that receives its waiting time or its error.
+/// Starts a section on a new thread, and blocks until the section is waiting for the lock. Returns the section's
+/// connection id and a channel. The channel receives how long the section waited, or its error.
 fn waiter(lock: NamedLock) -> (u64, mpsc::Receiver<Outcome<Duration>>) {
     let mut conn = connect();
     let id = id(&mut conn);
@@ -185,8 +185,9 @@ fn the_connection_stays_usable_after_a_timeout() {
     assert_healthy(&pool, &name);
 }
 
-/// On MySQL, an acquire that hits its statement time limit may still hold the lock, if the lock is granted at that very
-/// moment. The test provokes this race with a queue whose waiting time is about as long as the waiters' timeouts.
+/// On MySQL, a lock may be granted at the very moment when the acquire statement hits its time limit. The statement
+/// then fails although the session holds the lock. To provoke this race, the waiters' timeouts are about as long as
+/// their time in the queue.
 #[test]
 fn a_lock_granted_at_the_very_moment_of_the_timeout_is_not_leaked() {
     const WAITERS: u32 = 8;
@@ -234,8 +235,8 @@ fn a_lock_granted_at_the_very_moment_of_the_timeout_is_not_leaked() {
     assert!(granted.into_inner() > 0 && timed_out.into_inner() > 0);
 }
 
-/// The hook delays the first `GET_LOCK` until the timeout has passed. A second `GET_LOCK` would get a time limit of
-/// zero, which MySQL treats as no limit, so it would wait for a whole second.
+/// The hook delays the first `GET_LOCK` until the timeout has passed. A second `GET_LOCK` would then get a statement
+/// time limit of zero. MySQL treats zero as no limit, so that statement would wait for a whole second.
 #[test]
 fn no_wait_begins_after_the_timeout() {
     let (mut conn, name, timeout) = (connect(), unique_name("late"), Duration::from_millis(1));

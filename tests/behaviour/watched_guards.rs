@@ -29,8 +29,8 @@ use testkit::{
 use testkit::round_trips::statement_counter;
 
 const SHORT_INTERVAL: Duration = Duration::from_millis(10);
-/// An interval longer than any wait in these tests, so only the first ping is sent. It is still short enough that code
-/// which wrongly waits for it doesn't hang the suite.
+/// A ping interval that is longer than any wait in these tests, so only the first ping is sent. If a bug makes code
+/// wait for the whole interval, the wait is still too short to hang the suite.
 const LONG_INTERVAL: Duration = PATIENCE.saturating_add(AMPLE_TIME);
 
 fn guard_on<C: NamedLockConnection<Db>>(conn: C, name: &str) -> NamedLockGuard<C> {

@@ -1,4 +1,5 @@
-//! Tests `run_within` with a connection inside a pooled enum, where the closure receives the whole enum.
+//! Tests `run_within` with a pool whose connection type is an enum that wraps the real connection. The closure receives
+//! the whole enum.
 
 use std::{
     mem,

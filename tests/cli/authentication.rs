@@ -13,8 +13,8 @@ pub fn has_parsec() -> bool {
     !server_is_one_of(&["10.", "11.4"])
 }
 
-/// Returns one case per plugin: the `IDENTIFIED` clause of the account, the library to install first, and whether
-/// `named-lock` can log in with the password `right`.
+/// Returns one case per plugin. A case consists of the account's `IDENTIFIED` clause, the library to install first, and
+/// a flag. The flag says whether `named-lock` can log in with the password `right`.
 fn plugins() -> Vec<(&'static str, Option<&'static str>, bool)> {
     let mut plugins = Vec::new();
     if is_mysql() {

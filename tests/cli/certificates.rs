@@ -10,8 +10,8 @@ use testkit::program::Finished;
 
 use crate::fixture::*;
 
-/// A script that creates the test certificates, none of which matches the server's host name. The X.509 version 1
-/// certificate is created in the way that MariaDB's manual describes.
+/// A script that creates the test certificates. None of them matches the server's host name. The script follows
+/// MariaDB's manual to create the X.509 version 1 certificate.
 const OPENSSL: &str = "set -e
     openssl genrsa -out key.pem 2048
     for name in ca other; do openssl req -x509 -key key.pem -subj /CN=$name -out $name.pem; done
@@ -42,7 +42,8 @@ impl TlsServer {
         Some(Self { server, folder })
     }
 
-    /// Writes the login of `app` and `options` to the option file `my.cnf`, and runs `command` in that file's folder.
+    /// Writes the option file `my.cnf`, which contains the credentials of the account `app`, followed by `options`.
+    /// Then runs `command` in that file's folder.
     fn finish(&self, mut command: Command, options: &str) -> Finished {
         let login = format!("[client]\nhost=127.0.0.1\nport={}\nuser=app\npassword=secret", port(&self.server));
         fs::write(self.folder.path().join("my.cnf"), format!("{login}\n{options}\n")).unwrap();

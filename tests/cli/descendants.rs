@@ -127,8 +127,8 @@ fn the_children_of_a_crashed_command_are_stopped_before_the_release() {
 #[test]
 fn a_partitioned_host_kills_its_command_before_the_server_frees_the_lock() {
     let (name, proxy) = (unique_name("vanished"), Proxy::to(server()));
-    // The command is killed one sixth of the idle limit before the server frees the lock. A limit of 30 seconds makes
-    // that margin large enough for a busy machine.
+    // The command is killed before the server frees the lock, with a margin of one sixth of the idle limit. An idle
+    // limit of 30 seconds makes that margin large enough for a busy machine.
     let (mut program, step) = start(&name, &["--url", proxy.url(), "--idle-limit", "30", "--grace", "1h", "./job"]);
     proxy.partition();
     assert_eq!(get_lock(&mut connect(), &name, 60), Some(1));
@@ -251,15 +251,15 @@ fn ctrl_c_also_ends_background_jobs_that_ignore_sigint() {
     assert!(!is_running(step));
 }
 
-/// The script `su` imitates `su -c`: it starts `./step` in a new session, and keeps running for a while after it gets a
-/// signal.
+/// The script `su` imitates `su -c`. It starts `./step` in a new session. After a signal, `su` keeps running for a
+/// while.
 #[test]
 fn a_step_in_another_session_is_stopped_before_the_release_after_a_signal_to_the_group() {
     let su = r#"trap 'trap "" TERM; read line; exit 1' INT TERM; exec 3<&0; echo "su=$$;"; setsid ./step <&3 & wait"#;
     let script = r#"echo "supervisor=$PPID;"; sh -c "$SU"; echo next"#;
-    // SIGTERM ends the command immediately, so that case needs a grace period that does not expire. After Ctrl-C, the
-    // command first waits for `su`. The grace period begins only then, and `./step` is signalled when it expires, so
-    // that case needs a short one.
+    // The Ctrl-C case needs a short grace period, because `./step` is signalled only when that period expires. The
+    // period begins after the command has waited for `su`. In the SIGTERM case, the command ends immediately, so the
+    // grace period must be too long to expire.
     for (is_ctrl_c, grace) in [(true, "1"), (false, "1h")] {
         let name = unique_name("su");
         let mut command = tool(&["run", &name, "--grace", grace, "-c", script]);
@@ -312,8 +312,8 @@ fn a_background_process_keeps_running_after_the_command_exits_by_itself() {
 #[test]
 fn run_reaps_orphans_as_the_first_process_of_a_container() {
     let Some(mut container) = container() else { return skip("user namespaces") };
-    // `kill` succeeds on a zombie, so each loop ends only once its orphan is reaped. One orphan is a descendant of the
-    // command, and the other is not.
+    // The script creates two orphans, only one of which descends from the command. `kill` succeeds on a zombie, so the
+    // loop for an orphan ends only once that orphan is reaped.
     let script = r#"sleep 240 & export OTHER=$!; exec named-lock run $0 -c '
         for orphan in $OTHER $(sleep 240 >/dev/null & echo $!); do while kill $orphan; do sleep 0.05; done; done'"#;
     container.args(["sh", "-c", script, &unique_name("init")]);

@@ -1,4 +1,4 @@
-//! Tests `named-lock doctor`, which checks a server for a monitoring system.
+//! Tests `named-lock doctor`, which checks a server and reports the result to a monitoring system.
 
 use diesel::connection::SimpleConnection;
 use serde_json::Value;

@@ -85,7 +85,7 @@ fn each_shared_holder_has_a_row_and_an_exclusive_holder_has_only_one() {
 }
 
 /// MySQL lists lock names in lower case. The name in this test has a capital letter, to check that `holder` and `break`
-/// accept the listed spelling too.
+/// also accept the lower-case spelling.
 #[test]
 fn holder_and_break_accept_the_listed_name_of_a_permit() {
     let name = unique_name("Broken");

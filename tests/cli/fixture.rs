@@ -48,8 +48,8 @@ pub fn container() -> Option<Command> {
 fn program(name: &str) -> Command {
     let built = Path::new(env!("CARGO_BIN_EXE_named-lock")).parent().expect("a folder");
     let path = format!("{}:{}", built.display(), env::var("PATH").expect("a PATH"));
-    // A test run in the background or under nohup ignores some signals, and child processes would inherit that.
-    // `--default-signal` restores the default handling.
+    // Tests that run in the background or under nohup ignore some signals, and their child processes would ignore them
+    // too. `--default-signal` restores the default handling.
     let mut command = Command::new("env");
     command.args(["--default-signal", name]).current_dir(SCRIPTS);
     command.envs([("PATH", &*path), ("SHELL", "/bin/sh"), ("DATABASE_URL", server().url())]);
@@ -63,7 +63,6 @@ pub fn bare_tool(arguments: &[&str]) -> Command {
     command
 }
 
-/// Runs the command, waits until it exits, and returns its status and output.
 #[track_caller]
 pub fn finish(mut command: Command) -> Finished {
     Program::start(&mut command).finish()

@@ -4,8 +4,8 @@ use testkit::{common::unique_name, program::Program};
 
 use crate::fixture::*;
 
-/// Asserts that each line gives the same status and output with `flock` and with `named-lock run`. If `held` is `Some`,
-/// another process holds the lock meanwhile, and `held` contains that process's options.
+/// Asserts that each line gives the same status and output with `flock` and with `named-lock run`. If `held` is
+/// `Some(options)`, another process acquires the lock with those options and holds it meanwhile.
 fn assert_same_as_flock(held: Option<&str>, lines: &[&str]) {
     let folder = tempfile::tempdir_in("/tmp").unwrap();
     let start = |line: &str| Program::start(shell(line).env("LOCK", folder.path().join("lock")));

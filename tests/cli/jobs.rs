@@ -97,8 +97,8 @@ fn a_daily_run_is_not_skipped_or_repeated_because_of_keyed_runs_a_later_offset_o
     let database = database();
     init(&database, &["--jobs"]);
     let run = format!("named-lock run -n {}", database.name);
-    // With the offset `daily`, the current period began an hour ago. With the offset `later`, the next period begins in
-    // an hour.
+    // The options in `daily` make the current period begin an hour ago. The options in `later` make the next period
+    // begin in an hour.
     let now = UNIX_EPOCH.elapsed().unwrap().as_secs();
     let [daily, later] = [now - 3600, now + 3600].map(|start| format!("--once-per 1d --offset {}s", start % 86_400));
     let tomorrow = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(now + 25 * 3600)).to_string();

@@ -10,8 +10,8 @@ use crate::{
     login::{PASSWORD, account},
 };
 
-/// Runs the shell command `line`, in which `$FILE` expands to a `--defaults-file` option for a file with `content`. The
-/// default socket is set to that of the test server.
+/// Writes `content` to an option file, and runs the shell command `line`. In that command, `$FILE` expands to
+/// `--defaults-file=` and the file's path. The default socket is the test server's socket.
 fn with_file(line: &str, content: &str) -> Finished {
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(&file, format!("{content}\n")).unwrap();

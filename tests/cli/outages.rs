@@ -179,8 +179,8 @@ mod slow {
         assert!(start.elapsed() < Duration::from_secs(50), "{:?}", start.elapsed());
     }
 
-    /// A waiting run periodically probes the server on a new connection. If the pause between probes doubled without a
-    /// limit, an outage of 100 seconds would put the next probe 80 seconds away.
+    /// A waiting run periodically probes the server on a new connection. If the pause between probes kept doubling, the
+    /// next probe would come 80 seconds after the end of a 100-second outage.
     #[test]
     fn a_wait_moves_to_a_new_server_within_a_minute_even_after_a_long_outage() {
         let (old, new, name) = (private_server(), server(), unique_name("vanished"));
@@ -210,15 +210,15 @@ mod slow {
         let entries =
             || std::fs::read_to_string(log.path()).unwrap().to_lowercase().matches("@@global.read_only").count();
         let before = entries();
-        // 17 seconds is longer than an election's default idle limit. In that time, the leader pings three times and
-        // the candidate renews its wait.
+        // Campaign for 17 seconds, which is longer than an election's default idle limit. In that time, the leader
+        // pings three times and the candidate renews its wait.
         assert!(election.campaign(Duration::from_secs(17)).unwrap_err().is_timeout());
         assert!(leader.is_leader());
         assert_eq!(entries() - before, usize::from(!is_mysql()), "only the candidate's first check is logged");
     }
 
-    /// A proxy that has reached its `maxconn` leaves new connections without a response. This test simulates that by
-    /// sending new connections to a stopped server.
+    /// A proxy does not respond to new connections once it has reached its `maxconn` limit. This test simulates such a
+    /// proxy by sending new connections to a stopped server.
     #[test]
     fn a_wait_continues_if_its_probes_hang_while_connecting() {
         let (healthy, frozen) = (private_server(), private_server());
@@ -253,8 +253,8 @@ mod slow {
         cutting.close();
         drop(vanishing);
         assert_eq!(without_server.status(), 69);
-        // The two remaining runs reconnect, and then restart their waits periodically so that a proxy won't cut them
-        // again. Each restart resets `TIME`.
+        // The two remaining runs reconnect. To avoid being cut off by a proxy again, they then restart their waits
+        // periodically. Each restart resets the `TIME` column of the process list.
         wait_for(2, "TIME BETWEEN 10 AND 20");
         wait_for(2, "TIME < 10");
         drop(elsewhere);

@@ -61,7 +61,8 @@ fn the_nodes_in_the_environment_may_be_separated_by_several_spaces() {
     assert_eq!((free.status, &*free.stderr), (1, ""), "{}", free.stdout);
 }
 
-/// A minority can be held by a section that is just acquiring or releasing the lock, or by another program.
+/// A lock can be held on only a minority of the nodes while a section is acquiring or releasing it, or if another
+/// program holds it.
 #[test]
 fn a_lock_that_is_held_on_a_minority_is_not_reported_as_free() {
     let (name, here, third) = (unique_name("quorum_partly"), testkit::common::server().url(), private_server());

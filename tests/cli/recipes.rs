@@ -8,8 +8,9 @@ use testkit::{common::*, database::database, program::Program};
 
 use crate::fixture::*;
 
-/// Finds the line of docs/cli.md that begins with `prefix`, and returns the rest of it. The path `/srv/shop` is
-/// replaced by the returned temporary folder, in which `program` is a link to the test script `script`.
+/// Finds the line of docs/cli.md that begins with `prefix`, and returns the rest of that line together with a temporary
+/// folder. The folder replaces `/srv/shop` in the line. It contains a link named `program`, which points to the test
+/// script `script`.
 fn recipe(prefix: &str, program: &str, script: &str) -> (String, TempDir) {
     let line = include_str!("../../docs/cli.md").lines().find_map(|line| line.strip_prefix(prefix)).expect(prefix);
     let folder = tempfile::tempdir().unwrap();
@@ -18,7 +19,7 @@ fn recipe(prefix: &str, program: &str, script: &str) -> (String, TempDir) {
     (line.replace("/srv/shop", folder.path().to_str().unwrap()), folder)
 }
 
-/// Returns the line of docs/jobs.md that runs `program`, without that last word.
+/// Finds the line of docs/jobs.md that ends with `program`, and returns the text before `program`.
 fn backup_line(program: &str) -> &'static str {
     include_str!("../../docs/jobs.md").lines().find_map(|line| line.strip_suffix(program)).expect(program)
 }
@@ -39,8 +40,8 @@ fn the_crontab_line_runs_on_one_of_three_hosts_and_the_others_are_silent() {
     let hosts = [(); 3].map(|()| start_as_service("PATH=/usr/bin:/bin SHELL=/bin/sh", &line).finish());
     assert!(hosts.iter().all(|host| host.status == 0 && host.stderr.is_empty()), "{hosts:?}");
     assert!(hosts[0].stdout.ends_with("T02:00:00Z\n"), "{hosts:?}");
-    // A new period may begin during the test, so another host may run too. But it must not repeat the first host's
-    // period.
+    // A new period may begin during the test, so another host may run the job too. That host must not repeat the first
+    // host's period.
     assert!(hosts[1..].iter().all(|host| host.stdout != hosts[0].stdout), "{hosts:?}");
 }
 

@@ -87,7 +87,7 @@ mod slow {
         fs::write(&file, "new\n").unwrap();
         proxy.close();
         run.stderr.wait_for("retrying");
-        // Each "held for" message needs a new connection, as a probe does, so it shows that the run can still log in.
+        // The run opens a new connection for each "held for" message, so a new message shows that it can still log in.
         let reports = || run.stderr.to_string().matches("held for").count();
         let before = reports();
         wait_until("a report with the old password", || reports() > before);
@@ -119,7 +119,8 @@ mod slow {
         }
     }
 
-    /// A pipe can be read only once, and a file may be removed once the program has started.
+    /// The password file may be a pipe, which can be read only once. An ordinary file may be removed after the program
+    /// has started.
     #[test]
     fn the_last_password_is_kept_if_the_password_file_cannot_be_read_again() {
         let ((server, mut root), folder) = (strict_server("old"), tempfile::tempdir().unwrap());

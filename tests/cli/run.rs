@@ -210,8 +210,8 @@ fn a_waiting_run_shows_the_holder_on_a_terminal() {
     program.stdout.wait_for("my turn");
 }
 
-/// The terminal delivers Ctrl-C directly to the command, so `named-lock` must not forward it. Here `setsid` detaches
-/// the command from the terminal, so any SIGINT that the command gets was forwarded.
+/// The terminal delivers Ctrl-C directly to the command, so `named-lock` must not forward the signal. In this test,
+/// `setsid` detaches the command from the terminal, so a SIGINT could only come from `named-lock`.
 #[test]
 fn a_signal_typed_at_the_terminal_is_not_sent_to_the_command_twice() {
     let name = unique_name("typed");
@@ -241,8 +241,8 @@ fn a_lost_lock_terminates_the_command_and_exits_with_76() {
 fn a_lost_lock_terminates_the_command_even_if_terminal_output_is_paused() {
     let (name, folder) = (unique_name("lost_on_stopped"), tempfile::tempdir().expect("a folder"));
     let ended = folder.path().join("ended");
-    // Discard the shell's stderr. Otherwise the shell would block while it reports the end of `sleep` on the paused
-    // terminal.
+    // Discard the shell's stderr. Otherwise the shell would write a message about the killed `sleep` to the paused
+    // terminal, and block.
     let script = "exec 2>/dev/null; trap 'touch \"$0\"; exit 0' TERM; echo ready; while :; do sleep 0.1; done";
     let command = run(&name, &["--", "sh", "-c", script, ended.to_str().expect("a plain path")]);
     let (mut terminal, mut program) = Terminal::start(&command);

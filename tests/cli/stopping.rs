@@ -1,5 +1,5 @@
-//! Tests that a command under `named-lock run` reacts to signals as it would without the wrapper, and what happens to
-//! the processes that it leaves behind.
+//! Tests that a command under `named-lock run` reacts to signals as it would without the wrapper. Also tests what
+//! happens to the processes that the command leaves behind.
 
 use rustix::process::{Signal, kill_process};
 use testkit::{common::*, database::database, program::Program};
@@ -9,8 +9,9 @@ use crate::{
     fixture::*,
 };
 
-/// Runs `line` twice: once with an empty `$LOCK`, and once with `named-lock run` in `$LOCK`. Calls `stop` on each
-/// process once it has printed "ready", and asserts that both end with `status` and `stdout`.
+/// Runs the shell command `line` twice. `$LOCK` is empty the first time, and expands to `named-lock run` the second
+/// time. Calls `stop` on each process once it has printed "ready". Asserts that both processes end with `status` and
+/// `stdout`.
 #[track_caller]
 fn assert_bare_and_wrapped(line: &str, stop: impl Fn(&Program), status: i32, stdout: &str) {
     let name = unique_name("same");
@@ -43,8 +44,8 @@ fn a_signal_reaches_only_the_worker_so_its_child_finishes_the_task() {
 #[test]
 fn a_cleanup_trap_runs_to_completion_after_sigterm() {
     for line in [
-        // timeout(1) signals its child first, and then its process group. With the argument 240, the script sleeps
-        // until that second signal, which would otherwise kill the cleanup.
+        // timeout(1) signals its child first, and then its whole process group. The second signal could kill the
+        // cleanup, so the argument 240 makes the script sleep until that signal has arrived.
         "exec timeout 1h $LOCK ./cleanup 240",
         "exec $LOCK timeout 1h ./cleanup 240",
         "exec $LOCK ${LOCK:+$LOCK.inner} ./cleanup",
@@ -94,7 +95,8 @@ fn leftover_processes_are_killed_after_the_grace_period() {
 fn a_stopped_job_is_a_success_only_if_its_work_has_finished() {
     for (script, status, stdout, state) in [
         ("trap : EXIT TERM; (echo ready; sleep 1; echo step); echo done", 0, "ready\nstep\ndone\n", "succeeded"),
-        // The trap itself ends the shell, because the signal may arrive before `wait` has begun.
+        // The trap calls `exit` instead of relying on an interrupted `wait`, because the signal may arrive before
+        // `wait` has begun.
         ("trap 'echo done; exit 0' TERM; (echo ready; sleep 240) & wait", 128 + 15, "ready\ndone\n", "failed"),
     ] {
         let database = database();
@@ -129,7 +131,8 @@ fn a_service_that_a_trap_starts_stays_alive_without_the_lock() {
 
 #[test]
 fn the_command_inherits_no_connection() {
-    // Start both commands from the same shell, so that both inherit the same connections from other tests.
+    // A command may inherit connections that other tests have opened. Start both commands from the same shell, so that
+    // they inherit the same ones.
     let listed = finish(shell(&format!("ls /dev/fd; named-lock run {} ls /dev/fd >&2", unique_name("fd"))));
     assert_eq!(listed.stderr, listed.stdout);
 }
@@ -145,7 +148,7 @@ fn sighup_used_for_a_reload_does_not_stop_background_processes_at_a_later_exit()
 #[test]
 fn the_child_of_a_leftover_script_gets_sigterm_in_time_for_the_script_to_clean_up() {
     let script = r#"bash -c 'trap "echo cleaned up" TERM; (echo ready; exec sleep 240)'; :"#;
-    // The cleanup gets half of the grace period. 30 seconds make that long enough on a busy machine.
+    // The cleanup gets half of the grace period. With `--grace 30`, that is enough time even on a busy machine.
     let mut program = Program::start(&mut tool(&["run", &unique_name("nested"), "--grace", "30", "-c", script]));
     program.stdout.wait_for("ready");
     terminate(&program);

@@ -37,7 +37,7 @@ impl Terminal {
         (terminal, Program::new(process, screen, io::empty()))
     }
 
-    /// Changes the size of the terminal, which also notifies the program that runs on it.
+    /// Changes the size of the terminal. The program that runs on the terminal is notified of the change.
     pub fn resize(&self, lines: u16, columns: u16) {
         let size = Winsize { ws_row: lines, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 };
         tcsetwinsize(&self.0, size).expect("a terminal");

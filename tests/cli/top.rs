@@ -22,7 +22,6 @@ use crate::{fixture::*, login::url_of, terminal::Terminal};
 const COLUMNS: u16 = 100;
 const OVERDUE: &str = "NOT UP TO DATE: no refresh";
 
-/// A running `named-lock top`, together with its terminal.
 pub struct Top {
     terminal: Terminal,
     program: Program,
@@ -92,7 +91,7 @@ impl Drop for Top {
     }
 }
 
-/// Starts a server on which `count` locks are held, and returns it with the connections that hold them.
+/// Starts a server and acquires `count` locks on it. Returns the server and the connections that hold the locks.
 fn server_with_locks(count: usize) -> (Server, Vec<diesel::MysqlConnection>) {
     let server = private_server();
     enable_lock_listing(&mut connect_to(&server));
@@ -291,8 +290,8 @@ fn the_overdue_warning_does_not_replace_an_error_message() {
     proxy.interrupt(u32::MAX, listing_query());
     top.wait_for(&["NOT UP TO DATE: ", "interrupted"]);
     proxy.withhold(listing_query());
-    // Use a second `top` as a clock. Its rows are newer, so once they are overdue, the rows of the first `top` are
-    // overdue too.
+    // Use a second `top` as a clock. It loads its rows later than the first `top`. So when the second one reports an
+    // overdue refresh, the first one is overdue too.
     let (second, second_proxy) = top_behind_a_proxy(&server);
     second_proxy.withhold(listing_query());
     second.wait_for(&[OVERDUE]);

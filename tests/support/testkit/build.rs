@@ -1,4 +1,4 @@
-//! Selects the types of `src/backend.rs` by `TEST_BACKEND`.
+//! Selects the types in `src/backend.rs` according to the environment variable `TEST_BACKEND`.
 
 fn main() {
     println!("cargo::rerun-if-env-changed=TEST_BACKEND");

@@ -22,7 +22,6 @@ impl Commands {
 pub(crate) struct Config<'a> {
     pub(crate) folder: &'a Folder,
     pub(crate) port: u16,
-    /// Additional command line options from the caller.
     pub(crate) options: &'a [String],
 }
 
@@ -31,13 +30,12 @@ impl Config<'_> {
         format!("{}/socket", self.folder.name())
     }
 
-    /// Returns the path of the data folder.
     pub(crate) fn data(&self) -> String {
         format!("{}/data", self.folder.name())
     }
 
-    /// Returns the options for both `init` and `serve`. They turn off syncing to disk, because a test server may lose
-    /// its data in a crash.
+    /// Returns the options for both `init` and `serve`. These options turn off syncing to disk, because a test server's
+    /// data need not survive a crash.
     pub(crate) fn common_options(&self) -> CommandLine {
         let folder = self.folder.name();
         let mut options = vec![
@@ -80,7 +78,6 @@ impl Config<'_> {
     }
 }
 
-/// Concatenates `parts` into one command line.
 pub(crate) fn command_line(parts: impl IntoIterator<Item = CommandLine>) -> CommandLine {
     parts.into_iter().flatten().collect()
 }

@@ -1,4 +1,4 @@
-//! Caches initialized data folders, because initializing one takes longer than starting its server.
+//! Caches initialized data folders, because initializing a data folder takes longer than starting a server.
 
 use std::fs;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -7,8 +7,8 @@ use std::path::Path;
 use crate::commands::{CommandLine, Commands, Config, command_line};
 use crate::programs;
 
-/// Wraps the init command so that it runs only once for this target folder. Later servers get a copy of the data folder
-/// that it created.
+/// Wraps the init command so that it runs only once per Cargo target folder. Later servers get a copy of the first
+/// server's initial data folder.
 pub(crate) fn with_cached_data(commands: Commands, config: &Config<'_>) -> Commands {
     // The file `.rustc_info.json` identifies Cargo's target folder.
     let Some(target) = programs::target_folders().find(|folder| folder.join(".rustc_info.json").is_file()) else {
@@ -24,8 +24,8 @@ pub(crate) fn with_cached_data(commands: Commands, config: &Config<'_>) -> Comma
     }
 }
 
-/// Hashes what determines the contents of a new data folder: the init command, and the size and modification time of
-/// each file that either command names. Upgrading the server replaces those files, and so changes the key.
+/// Hashes the inputs that determine the contents of a new data folder. One input is the init command. The others are
+/// the size and modification time of each file that `init` or `serve` names, so upgrading the server changes the hash.
 fn cache_key(commands: &Commands, config: &Config<'_>) -> u64 {
     let mut hasher = DefaultHasher::new();
     for word in &commands.init {

@@ -9,7 +9,8 @@ use std::path::{Path, PathBuf};
 /// bytes, and must also include the names of that folder and of the socket.
 const LONGEST_PARENT: usize = 70;
 
-/// A server's temporary folder, which other users can't read.
+/// The maximum length of the path of the parent folder, in which a server's folder is created. The path of a Unix
+/// socket is limited to 107 bytes, and needs room for the names of the server's folder and of the socket.
 ///
 /// The path is used in a socket address, a URL and command lines, so it must be short and free of special characters.
 pub(crate) struct Folder {
@@ -40,7 +41,8 @@ impl Folder {
         &self.name
     }
 
-    /// Returns whether this process runs as root, in which case the server refuses to start without `--user=root`.
+    /// Returns whether root owns the folder, which means that this process runs as root. The server then refuses to
+    /// start without `--user=root`.
     pub(crate) fn is_owned_by_root(&self) -> bool {
         self.is_owned_by_root
     }

@@ -9,8 +9,8 @@
 //! ```
 //!
 //! [`Server::shared`] returns the server that all tests of a process share. That is the server at `DATABASE_URL` if the
-//! variable is set. Otherwise it is a private server of the product that `TEST_SERVER` names (`mariadb`, the default,
-//! `mysql`, or a release such as `mysql-8.4`). A test that kills or reconfigures its server starts a separate one with
+//! variable is set. Otherwise it is a private server of the product that `TEST_SERVER` names: `mariadb` (the default),
+//! `mysql`, or a release such as `mysql-8.4`. A test that kills or reconfigures its server starts a separate one with
 //! [`Server::start`].
 //!
 //! A *private* server is one that this process has started. It has its own data folder, Unix socket and loopback port,

@@ -1,4 +1,5 @@
-//! Starts a test server, prints its version, URLs and process id, and keeps it running until standard input is closed.
+//! Starts a test server and prints its version, URLs and process id. The server runs until this program's standard
+//! input is closed.
 //!
 //! `cargo run -p test-server -- mysql` starts a server to experiment with. Ctrl-C or Ctrl-D stops it.
 

@@ -92,8 +92,8 @@ pub fn galera_library() -> io::Result<PathBuf> {
     })
 }
 
-/// Looks for `path` among the plugins and Galera files that `tests/setup.sh` unpacks because `mariadb-server-core`
-/// lacks them.
+/// Looks for `path` among the plugins and Galera files that `tests/setup.sh` has unpacked. The package
+/// `mariadb-server-core` doesn't include these files.
 fn find_in_extras(path: &str) -> Option<PathBuf> {
     programs::target_folders().map(|target| target.join("mariadb-extras").join(path)).find(|path| path.exists())
 }

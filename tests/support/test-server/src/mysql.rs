@@ -70,7 +70,8 @@ fn unpacked() -> Option<CommandLine> {
     Some(command_line([root.program("usr/sbin/mysqld")?, options]))
 }
 
-/// Returns the command for the system's `mysqld`, unless that program is really MariaDB, which also installs that name.
+/// Returns the command for the system's `mysqld`. MariaDB also installs a program with that name, so this returns
+/// `None` unless the program really is MySQL.
 fn installed() -> Option<CommandLine> {
     let program = programs::find("mysqld")?;
     let output = Command::new(&program).args(["--no-defaults", "--version"]).output().ok()?;

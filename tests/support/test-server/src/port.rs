@@ -8,16 +8,16 @@ use std::{io, mem};
 /// not listening yet or is down.
 pub(crate) struct Port {
     pub(crate) number: u16,
-    /// Binding the UDP port with the same number acts as the reservation. Only one socket can bind it, and the server
-    /// doesn't need it.
+    /// The UDP port with the same number, which serves as the reservation. Only one socket can bind that UDP port, and
+    /// the server doesn't need it.
     _claim: UdpSocket,
 }
 
 impl Port {
     /// Reserves a random free port.
     pub(crate) fn claim() -> io::Result<Port> {
-        // This range is below Linux's ephemeral ports, so no outgoing connection takes the port while its server
-        // restarts.
+        // This range is below Linux's ephemeral ports, so no outgoing connection takes a server's port while that
+        // server restarts.
         const PORTS: std::ops::Range<u64> = 10_000..32_000;
         const TRIES: usize = 100;
 

@@ -46,13 +46,12 @@ impl Product {
         }
     }
 
-    /// Returns whether this is any release of MariaDB.
     pub fn is_mariadb(self) -> bool {
         matches!(self, Product::MariaDb | Product::MariaDb10_5 | Product::MariaDb11_8)
     }
 
-    /// Returns the name of the folder into which `tests/setup.sh` unpacks this release, or `None` for the two products
-    /// without a version.
+    /// Returns the name of the folder into which `tests/setup.sh` unpacks this release. Returns `None` for `MariaDb`
+    /// and `MySql`, which name no particular version.
     pub(crate) fn folder(self) -> Option<&'static str> {
         let (name, _) = NAMES.into_iter().find(|(_, product)| *product == self)?;
         (!matches!(self, Product::MariaDb | Product::MySql)).then_some(name)

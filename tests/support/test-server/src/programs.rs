@@ -1,10 +1,10 @@
-//! Locates the server's programs and Cargo's target folder.
+//! Locates the server's programs, and finds Cargo's target folder.
 
 use std::env;
 use std::path::{Path, PathBuf};
 
-/// Searches for a program in `PATH`, and then in the usual folders for servers, since only root has `sbin` in its
-/// `PATH`.
+/// Searches for a program in `PATH`, and then in the usual folders for server programs. The second search is needed
+/// because only root has `sbin` in its `PATH`.
 pub(crate) fn find(name: &str) -> Option<PathBuf> {
     let path = env::var_os("PATH").unwrap_or_default();
     env::split_paths(&path)
@@ -13,7 +13,7 @@ pub(crate) fn find(name: &str) -> Option<PathBuf> {
         .find(|file| file.is_file())
 }
 
-/// Returns the folders that may be Cargo's target folder, into which `tests/setup.sh` unpacks servers.
+/// Returns the candidates for Cargo's target folder. `tests/setup.sh` unpacks servers into the target folder.
 pub(crate) fn target_folders() -> impl Iterator<Item = PathBuf> {
     let program = env::current_exe().unwrap_or_default();
     let ancestors = program.ancestors().skip(1).map(Path::to_owned).collect::<Vec<_>>();

@@ -11,20 +11,21 @@ use crate::product::Product;
 use crate::supervisor::Supervisor;
 use crate::{data_cache, mariadb, mysql};
 
-/// A server normally starts in a second, but took more than a minute at a load average of 40.
+/// The time limit for starting a server. This normally takes a second, but has taken more than a minute at a load
+/// average of 40.
 const START_LIMIT: Duration = Duration::from_secs(600);
 
 /// The pause between attempts to connect to a server that is starting.
 const START_POLL: Duration = Duration::from_millis(10);
 
-/// The SQL that a server runs at its start. MariaDB 10.5 may refuse connections (error 1130) while the first account
-/// for the host `%` is being created, so such an account is created before any test connects.
+/// The SQL that a server runs when it starts. It creates an account for the host `%` before any test connects, because
+/// MariaDB 10.5 may refuse connections (error 1130) while the first such account is being created.
 const INIT: &str = "CREATE DATABASE IF NOT EXISTS test;\nCREATE USER IF NOT EXISTS anywhere@'%';\n";
 
-/// A running database server. It is *private* if this process has started it, as opposed to an external one such as the
-/// server at `DATABASE_URL`.
+/// A running database server. A server is *private* if this process has started it. Any other server, such as the one
+/// at `DATABASE_URL`, is *external*.
 ///
-/// Dropping a private server kills it and waits until it is gone and its folder removed.
+/// Dropping a private server kills it, and waits until it has exited and its folder has been removed.
 pub struct Server {
     url: String,
     tcp_url: String,
@@ -36,8 +37,8 @@ pub struct Server {
 /// The resources of a server that this process has started.
 struct Private {
     pid: u32,
-    /// One supervisor for each start, newest first. The newest is dropped first, so it kills the server before an
-    /// older one removes the folder.
+    /// One supervisor for each time that the server was started, newest first. This order makes the newest supervisor
+    /// kill the server before an older supervisor removes the folder.
     supervisors: Vec<Supervisor>,
     folder: Folder,
     restart_commands: Commands,
@@ -51,7 +52,7 @@ impl Server {
     /// # Errors
     ///
     /// Returns [`io::ErrorKind::NotFound`] if this product is not installed. If the server fails to start, the error
-    /// includes the end of its log.
+    /// includes the end of the server's log.
     pub fn start(product: Product) -> io::Result<Server> {
         Self::start_with(product, &[])
     }
@@ -113,7 +114,7 @@ impl Server {
         })
     }
 
-    /// Returns the URL for Diesel. For a private server, it uses the Unix socket.
+    /// Returns the URL for Diesel. The URL of a private server points to its Unix socket.
     pub fn url(&self) -> &str {
         &self.url
     }
@@ -147,7 +148,7 @@ impl Server {
     ///
     /// # Errors
     ///
-    /// Fails if the server doesn't start. The error includes the end of its log.
+    /// Fails if the server doesn't start. The error includes the end of the server's log.
     ///
     /// # Panics
     ///
@@ -160,8 +161,8 @@ impl Server {
     pub fn start_again_with(&mut self, options: &[&str]) -> io::Result<()> {
         let private = self.private.as_mut().expect("a private server");
         private.restart_commands.serve.extend(options.iter().map(|&option| option.to_owned()));
-        // A killed server leaves its lock file behind. MySQL would consider the process in that file alive, because the
-        // old supervisor has not reaped it yet.
+        // Remove the lock file that a killed server leaves behind. The file names the old process, which its supervisor
+        // has not reaped yet, so MySQL would think that the old server is still running.
         let _ = fs::remove_file(private.folder.path().join("socket.lock"));
         let supervisor = Supervisor::start(&private.folder, &private.restart_commands)?;
         (private.pid, _) = wait_until_up(self.product, &self.url, &supervisor, &private.folder)?;
@@ -170,7 +171,8 @@ impl Server {
     }
 }
 
-/// Makes a URL for the backend that `TEST_BACKEND` names. Each of Diesel's backends accepts only its own scheme.
+/// Prefixes `rest` with the URL scheme of the backend that `TEST_BACKEND` names. Each of Diesel's backends accepts only
+/// its own scheme.
 pub fn with_scheme(rest: &str) -> String {
     format!("{}://{rest}", std::env::var("TEST_BACKEND").as_deref().unwrap_or("mysql"))
 }
@@ -201,7 +203,8 @@ fn version_at(url: &str) -> Result<String, Box<dyn std::error::Error + Send + Sy
     Ok(diesel::select(diesel::dsl::sql::<Text>("VERSION()")).get_result(&mut conn)?)
 }
 
-/// Appends the end of the server's log to `error`. Call this before dropping the supervisor, which removes the log.
+/// Appends the end of the server's log to `error`. Call this before dropping the supervisor, because the drop removes
+/// the log.
 fn with_log(product: Product, error: io::Error, folder: &Folder) -> io::Error {
     let log = fs::read(folder.path().join("log")).unwrap_or_default();
     let log = String::from_utf8_lossy(&log);

@@ -10,8 +10,8 @@ impl Server {
     /// If `DATABASE_URL` is set, that server is used. Otherwise a private server of the [product under
     /// test](Product::wanted) is started.
     ///
-    /// If no server is available, this prints what to do and exits the process. A panic would repeat the message for
-    /// each test.
+    /// If no server is available, this function prints instructions and exits the process. It doesn't panic, because
+    /// each test would then repeat the message.
     pub fn shared() -> &'static Server {
         static SHARED: OnceLock<Server> = OnceLock::new();
         SHARED.get_or_init(|| {

@@ -11,14 +11,16 @@ use std::{io, thread};
 use crate::commands::Commands;
 use crate::folder::Folder;
 
-/// Initializing a data folder normally takes seconds, but took more than two minutes at a load average of 50.
+/// The time limit for initializing a data folder. This normally takes seconds, but has taken more than two minutes at a
+/// load average of 50.
 const INIT_LIMIT: Duration = Duration::from_secs(600);
 
 /// A small shell process that owns one server and its folder.
 ///
-/// A thread or a destructor could not clean up after this process gets `kill -9`. The supervisor reads from a pipe that
-/// this process holds open. When the pipe closes, it kills the server and removes the folder. It runs in its own
-/// process group, so that a Ctrl-C for this process reaches neither the supervisor nor the server.
+/// The supervisor is a separate process, because a thread or a destructor could not clean up after the test process
+/// gets `kill -9`. The supervisor reads from a pipe that the test process holds open. When the pipe closes, the
+/// supervisor kills the server and removes the folder. The supervisor runs in its own process group, so that a Ctrl-C
+/// for the test process reaches neither the supervisor nor the server.
 pub(crate) struct Supervisor {
     process: Child,
     server: Mutex<Receiver<u32>>,
@@ -67,7 +69,8 @@ impl Supervisor {
         self.next_event_within(limit) == Err(RecvTimeoutError::Disconnected)
     }
 
-    /// Waits for the next event: first the server's process id, and then `Disconnected` when the server has exited.
+    /// Waits for the supervisor's next event. The first event is the server's process id. The second is `Disconnected`,
+    /// which means that the server has exited.
     fn next_event_within(&self, limit: Duration) -> Result<u32, RecvTimeoutError> {
         self.server.lock().unwrap_or_else(PoisonError::into_inner).recv_timeout(limit)
     }
@@ -75,7 +78,7 @@ impl Supervisor {
 
 impl Drop for Supervisor {
     fn drop(&mut self) {
-        // `wait` first closes the supervisor's standard input, which makes it kill the server and exit.
+        // `wait` first closes the supervisor's standard input. The supervisor then kills the server and exits.
         let _ = self.process.wait();
     }
 }

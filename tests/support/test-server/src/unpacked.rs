@@ -1,4 +1,5 @@
-//! Runs programs from packages that `tests/setup.sh` has unpacked with all their dependencies, including the C library.
+//! Runs programs from packages that `tests/setup.sh` has unpacked. The packages' dependencies, including the C library,
+//! are unpacked with them.
 
 use std::path::{Path, PathBuf};
 use std::{env, fs};
@@ -8,14 +9,16 @@ use crate::programs;
 
 /// A folder of unpacked packages.
 ///
-/// Its programs run with its own loader and libraries, because the system's may be older or newer.
+/// The programs in this folder run with the folder's own loader and libraries, because the system's versions may be
+/// older or newer.
 pub(crate) struct Unpacked {
     root: PathBuf,
     loader: CommandLine,
 }
 
 impl Unpacked {
-    /// Looks for unpacked packages in `elsewhere`, if given, and then in the folder `name` in Cargo's target folder.
+    /// Looks for unpacked packages, first in the folder `elsewhere` if it is given, and then in the subfolder `name` of
+    /// Cargo's target folder.
     pub(crate) fn find(name: &str, elsewhere: Option<PathBuf>) -> Option<Unpacked> {
         let usual = programs::target_folders().map(|target| target.join(name));
         elsewhere.into_iter().chain(usual).find_map(Self::at)
@@ -49,8 +52,8 @@ fn text(path: PathBuf) -> String {
     path.to_string_lossy().into_owned()
 }
 
-/// Returns the library folders that exist under `root`, including the subfolders for an architecture. Packages of
-/// different ages use different ones.
+/// Returns the library folders that exist under `root`, including architecture-specific subfolders. Older and newer
+/// packages keep their libraries in different folders.
 fn library_folders(root: &Path) -> Vec<PathBuf> {
     ["usr/lib", "lib", "usr/lib64", "lib64"]
         .iter()

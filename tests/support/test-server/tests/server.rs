@@ -16,7 +16,7 @@ use diesel::sql_types::Text;
 use process::{ServerProgram, is_alive, signal, wait_until};
 use test_server::{Product, Server};
 
-/// This is longer than it takes to initialize a data folder on a busy machine.
+/// A time limit that leaves enough time to initialize a data folder on a busy machine.
 const INIT_LIMIT: Duration = Duration::from_secs(600);
 
 /// How long a killed server may take to end.
@@ -203,8 +203,8 @@ fn server_exit_during_startup_returns_an_error_with_the_log() {
     assert!(error.contains("ended at its start") && error.contains("no memory"), "{error}");
 }
 
-/// Returns the error output of `test-server` when `mariadb-install-db` and `mariadbd` are replaced by the shell scripts
-/// `init` and `serve`. Also asserts that no folder is left behind.
+/// Runs `test-server` with the shell script `init` in place of `mariadb-install-db`, and the script `serve` in place of
+/// `mariadbd`. Asserts that no folder is left behind, and returns the error output.
 fn startup_error_with_fake_mariadb(init: &str, serve: &str) -> String {
     let (programs, parent) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     for (name, body) in [("mariadb-install-db", init), ("mariadbd", serve)] {

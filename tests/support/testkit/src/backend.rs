@@ -1,4 +1,4 @@
-//! Diesel's backend under test: `Mysql`, or `Mariadb` with `TEST_BACKEND=mariadb`.
+//! Selects the Diesel backend under test. It is `Mariadb` if `TEST_BACKEND=mariadb` is set, and `Mysql` otherwise.
 
 #[cfg(mariadb_backend)]
 pub use diesel::mariadb::{Mariadb as Db, MariadbConnection as DbConnection};

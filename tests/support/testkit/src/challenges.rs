@@ -1,6 +1,8 @@
-//! A proxy that controls whether the random challenge of a MariaDB login with ed25519 or PARSEC ends in a zero byte.
+//! A proxy for MariaDB logins with the ed25519 or PARSEC plugin. It controls whether the server's random challenge ends
+//! in a zero byte.
 //!
-//! mysql_async drops such a byte, which makes one login in 256 fail. The proxy lets a test avoid or provoke that.
+//! mysql_async drops a final zero byte from the challenge, so one login in 256 fails. The proxy lets a test avoid or
+//! provoke that failure.
 
 use std::{
     io::{self, Write},
@@ -16,8 +18,8 @@ use test_server::Server;
 
 use crate::{interrupting::read_packet, proxy::address};
 
-/// A proxy that forwards only login challenges that don't end in a zero byte, unless the test calls
-/// [`end_in_zero`](Self::end_in_zero).
+/// A proxy that controls the server's login challenges. By default, no forwarded challenge ends in a zero byte. A test
+/// can change that with [`end_in_zero`](Self::end_in_zero).
 pub struct ChallengeRelay {
     url: String,
     logins: Arc<Logins>,
@@ -67,8 +69,9 @@ impl ChallengeRelay {
     }
 }
 
-/// Replays the client's first packet on new connections until the last byte of the server's challenge agrees with
-/// `ends_in_zero`. Returns that connection.
+/// Opens connections to the server, and replays the client's first packet on each, until the server sends a suitable
+/// challenge. `ends_in_zero` says whether the challenge must end in a zero byte or must not. Returns the last
+/// connection.
 fn connect_until_challenge_matches(
     mut client: &TcpStream,
     upstream: SocketAddr,
@@ -84,8 +87,8 @@ fn connect_until_challenge_matches(
         if !is_challenge || response.ends_with(&[0]) == ends_in_zero {
             return client.write_all(&response).map(|()| server);
         }
-        // Wait for the server to close this connection. Otherwise the discarded ones could add up to its connection
-        // limit.
+        // Wait for the server to close this connection. Otherwise the discarded connections could pile up and reach the
+        // server's connection limit.
         server.shutdown(Shutdown::Write)?;
         io::copy(&mut server, &mut io::sink())?;
         server = TcpStream::connect(upstream)?;

@@ -7,8 +7,8 @@ use std::{
     process::{ChildStdin, ChildStdout, Command, ExitStatus, Stdio},
 };
 
-/// The environment variable with the child's arguments. They can't go on the command line, which the test harness
-/// parses.
+/// The environment variable that holds the child's arguments. They can't go on the command line, because the test
+/// harness would parse them.
 const ARGUMENTS: &str = "TESTKIT_CHILD_ARGUMENTS";
 const SEPARATOR: char = '\u{1f}';
 
@@ -23,8 +23,8 @@ pub struct Child {
 }
 
 impl Child {
-    /// Starts the child, which reads `arguments` with [`arguments()`]. `harness` is the command line for the program's
-    /// test harness, if it has one.
+    /// Starts the child, which can read `arguments` by calling [`arguments()`]. If the program has a test harness,
+    /// `harness` is the command line for that harness.
     pub fn start(arguments: &[&str], harness: &[&str]) -> Self {
         let mut process = Command::new(env::current_exe().expect("this program"))
             .args(harness.iter().map(OsStr::new))

@@ -1,5 +1,5 @@
-//! Helpers that most tests need: the shared server, connections, unique names, waits, and checks of a lock's state from
-//! another session.
+//! Helpers that most tests need. They provide the shared server, connections and unique names. They also wait for
+//! events, and check a lock's state from another session.
 
 use std::{
     io::{self, Write},
@@ -29,11 +29,11 @@ pub type Manager = ConnectionManager<DbConnection>;
 /// A generous time limit for something that should happen promptly, such as acquiring a free lock.
 pub const AMPLE_TIME: Duration = Duration::from_secs(20);
 
-/// How long a test waits for one event before it fails. The start of a server must not count against this.
+/// How long a test waits for one event before the test fails. This time must not include the startup of a server.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
-/// How long a test waits for something that can take minutes on a busy machine, such as a node joining its cluster or a
-/// whole example.
+/// How long a test waits for something that can take minutes on a busy machine, such as running a whole example or
+/// joining a node to its cluster.
 pub const LONG_PATIENCE: Duration = Duration::from_secs(300);
 
 /// A duration for a timer that must not fire during the test. The test ends or fails long before this time is up.
@@ -51,18 +51,20 @@ pub fn skip(needs: &str) {
     io::stderr().write_all(format!("SKIPPED: needs {needs}\n").as_bytes()).expect("standard error");
 }
 
-/// Like [`skip`], for a test that needs a program which is not installed. `tests/run --full` counts that as a failure.
+/// Like [`skip`], for a test that needs a program which is not installed. `tests/run --full` counts this kind of skip
+/// as a failure.
 pub fn skip_without(program: &str) {
     skip(&format!("{program}, which `tests/run --full` installs"));
 }
 
-/// Panics with "on purpose", but without the panic hook, whose backtrace can take many seconds on a busy machine.
+/// Panics with the message "on purpose". Bypasses the panic hook, because printing a backtrace can take many seconds on
+/// a busy machine.
 pub fn panic_on_purpose() -> ! {
     panic::resume_unwind(Box::new("on purpose"))
 }
 
-/// Calls `work` from a destructor while a panic unwinds, and returns its result. `work` itself must not panic, because
-/// that would abort the process.
+/// Calls `work` from a destructor while a panic unwinds, and returns the result of `work`. A panic in `work` itself
+/// would abort the process.
 pub fn during_a_panic<T>(work: impl FnOnce() -> T) -> T {
     struct OnDrop<F: FnOnce()>(Option<F>);
 
@@ -103,7 +105,7 @@ pub fn pool_of_one() -> Pool<Manager> {
     Pool::builder().max_size(1).connection_timeout(AMPLE_TIME).build(Manager::new(server().url())).expect("a pool")
 }
 
-/// Returns a name for a lock or a table that begins with `what` and is unique across tests and test runs.
+/// Returns a lock or table name that is unique across tests and test runs. The name begins with `what`.
 pub fn unique_name(what: &str) -> String {
     static COUNT: AtomicU32 = AtomicU32::new(0);
     static RUN: LazyLock<u64> = LazyLock::new(|| {
@@ -171,8 +173,8 @@ pub fn assert_free(name: &str) {
     release_lock(&mut conn, name);
 }
 
-/// Waits until the lock is free. Use this instead of [`assert_free`] if the lock is released by ending its session,
-/// which the server does asynchronously.
+/// Waits until the lock is free. Use this instead of [`assert_free`] if the lock is freed by the end of its session,
+/// because the server ends a session asynchronously.
 #[track_caller]
 pub fn assert_free_soon(name: &str) {
     wait_until(&format!("{name} to be free"), || holder(name).is_none());
@@ -198,8 +200,8 @@ pub fn kill(id: u64) {
     let mut conn = connect();
     conn.batch_execute(&format!("KILL {id}")).expect("KILL");
     if is_mysql_5_7() {
-        // On MySQL 5.7, a killed session may hang if a client connects at that moment (see docs/deployments.md). So
-        // wait for it to end before the test connects again.
+        // On MySQL 5.7, a session may hang if a client connects just as the session is killed (see
+        // docs/deployments.md). So wait for the session to end before the test connects again.
         wait_until("the killed session to end", || number(&mut conn, &count_of_sessions(id, "")) == Some(0));
     }
 }
@@ -208,8 +210,8 @@ pub fn kill_query(id: u64) {
     connect().batch_execute(&format!("KILL QUERY {id}")).expect("KILL QUERY");
 }
 
-/// Runs `work` while another thread sends `KILL QUERY` to `session` after every `pause`. If `work` reconnects, it can
-/// store the new connection id in `session`.
+/// Runs `work` while another thread repeatedly sends `KILL QUERY` to the connection id in `session`. The thread waits
+/// for `pause` before each kill. If `work` reconnects, it can store the new connection id in `session`.
 pub fn while_queries_are_killed<T>(session: &AtomicU64, pause: Duration, work: impl FnOnce() -> T) -> T {
     let (working, done) = mpsc::channel::<()>();
     thread::scope(|scope| {
@@ -236,16 +238,16 @@ pub fn is_alive(id: u64) -> bool {
 pub fn wait_until_waiting(id: u64) {
     let mut query = count_of_sessions(id, "User lock");
     if is_mysql_5_7() {
-        // MySQL 5.7 also shows this state briefly for the statements that try the lock before the actual wait, so
-        // exclude those.
+        // MySQL 5.7 also shows the state `User lock` briefly while a statement tries to get the lock without waiting.
+        // Exclude the statements that the crate sends for this before the actual wait.
         query += " AND INFO NOT LIKE '%/*M! + 1 */%' AND INFO NOT LIKE '%FIELD(CONNECTION_ID()%'";
     }
     let mut conn = connect();
     wait_until(&format!("connection {id} to wait for a named lock"), || number(&mut conn, &query) == Some(1));
 }
 
-/// Waits until the process list shows no statement for the session `id`. The server clears the statement only after it
-/// has sent the response.
+/// Waits until the process list shows no statement for the session `id`. A statement can still be listed when its
+/// response arrives, because the server sends the response first.
 #[track_caller]
 pub fn wait_until_idle(id: u64) {
     let query = format!("{} AND INFO IS NULL AND COMMAND <> 'Busy'", count_of_sessions(id, ""));
@@ -263,8 +265,9 @@ pub fn wait_until_running(id: u64, pattern: &str) {
     wait_until(&format!("connection {id} to run {pattern}"), || number(&mut conn, &query) == Some(1));
 }
 
-/// Opens a session with a `wait_timeout` of `seconds`, and waits until the server closes it. Unlike a sleep, this
-/// proves that the time has passed on the server's clock, for every session that was already idle.
+/// Opens a session with a `wait_timeout` of `seconds`, and waits until the server closes it. By the server's own clock,
+/// any session that has been idle since before this call has then been idle for that long. A sleep would not prove
+/// this.
 pub fn outlast_idle_session(seconds: u64) {
     let name = unique_name("idle");
     let mut idle = hold_elsewhere(&name);
@@ -280,10 +283,10 @@ pub fn is_in_state(id: u64, state: &str) -> bool {
 /// Returns the name of the table that lists sessions, with the columns `ID`, `STATE`, `DB` and `INFO`.
 ///
 /// On MySQL, querying `information_schema.PROCESSLIST` fails while any session runs a statement with a character
-/// outside `utf8mb3`. So the Performance Schema's table is used where it exists.
+/// outside `utf8mb3`. This function therefore prefers `performance_schema.processlist` on servers that have it.
 ///
-/// While other sessions read the table, MariaDB may list any session as `Busy`, without `DB` and `INFO`. So poll until
-/// those columns are present, and assert on that same result.
+/// While other sessions read the table, MariaDB may list any session as `Busy`, without `DB` and `INFO`. A test that
+/// needs those columns must poll until they are present, and then check the row that the last poll returned.
 pub fn process_list() -> &'static str {
     if is_mysql() && !is_mysql_5_7() { "performance_schema.processlist" } else { "information_schema.PROCESSLIST" }
 }
@@ -317,7 +320,8 @@ pub fn wait_for_some<T>(what: &str, mut find: impl FnMut() -> Option<T>) -> T {
 pub fn wait_at_most(limit: Duration, what: &str, mut done: impl FnMut() -> bool) {
     let mut start = None;
     while !done() {
-        // The time counts from the end of the first check, which may have started the shared server.
+        // Start the clock only after the first call of `done`, because that call may have had to start the shared
+        // server.
         let start = start.get_or_insert_with(Instant::now);
         assert!(start.elapsed() < limit, "waited {limit:?} in vain for {what}");
         // Poll less often as the wait gets longer.

@@ -16,8 +16,8 @@ use crate::{
 
 define_sql_function! { fn exp(x: Double) -> Double; }
 
-/// Executes a statement that fails with an overflow after the server has sent the result's column definitions. A lock
-/// wait timeout (1205) and a deadlock (1213) arrive at the same point.
+/// Executes a statement that fails with an overflow after the server has sent the result's column definitions. The
+/// errors for a lock wait timeout (1205) and a deadlock (1213) also arrive after the column definitions.
 pub fn failing_query(conn: &mut impl LoadConnection<Backend = Db>) -> QueryResult<f64> {
     diesel::select(exp(1000.0)).get_result(conn)
 }

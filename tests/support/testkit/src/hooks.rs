@@ -12,8 +12,8 @@ use diesel::connection::{Connection, Instrumentation, InstrumentationEvent};
 
 use crate::common::{AMPLE_TIME, skip};
 
-/// Records whether a stress test has interrupted any statement. The crate retries most statements that `KILL QUERY`
-/// interrupts, so the test can't tell that from its results.
+/// Records whether a stress test has interrupted any statement. The test's results don't show this, because the crate
+/// retries most statements that `KILL QUERY` interrupts.
 pub struct Interruptions {
     has_failed: Arc<AtomicBool>,
     start: Instant,
@@ -36,14 +36,13 @@ impl Interruptions {
         });
     }
 
-    /// Returns whether the test should continue because no statement has been interrupted yet. Returns `false` after
-    /// [`AMPLE_TIME`] in any case, since `KILL QUERY` may never hit a short statement on a busy machine or on MariaDB
-    /// 10.5.
+    /// Returns `true` until a statement has been interrupted or [`AMPLE_TIME`] has passed. The time limit is needed
+    /// because, on a busy machine or on MariaDB 10.5, `KILL QUERY` may never hit a short statement.
     pub fn should_keep_trying(&self) -> bool {
         !self.has_failed.load(Ordering::Relaxed) && self.start.elapsed() < AMPLE_TIME
     }
 
-    /// Reports the test as skipped if no statement was interrupted, because it has then proved nothing.
+    /// Reports the test as skipped if no statement was interrupted, because the test has then proved nothing.
     pub fn skip_if_none(self) {
         if !self.has_failed.load(Ordering::Relaxed) {
             skip("a `KILL QUERY` that hits a short statement");
@@ -60,8 +59,8 @@ pub fn before_each_statement(mut act: impl FnMut(&str) + Send + 'static) -> impl
     }
 }
 
-/// Returns a hook that counts the statements that contain `sql`, starting from 1, and calls `act` just before statement
-/// `number` is sent.
+/// Returns a hook that calls `act` just before a chosen statement is sent. `number` chooses among the statements that
+/// contain `sql`, counting from 1.
 pub fn before_statement(
     mut number: u32,
     sql: &'static str,

@@ -1,5 +1,5 @@
-//! A pool that reuses connections even if they are marked as broken, as the pools of `diesel-tracing` and of many
-//! hand-written managers do.
+//! A pool that reuses connections even if they are marked as broken. Pools behave this way with the manager of
+//! `diesel-tracing`, and with many hand-written managers.
 
 use diesel::{
     prelude::*,
@@ -28,7 +28,7 @@ impl ManageConnection for IgnoringManager {
     }
 }
 
-/// Returns a pool of one connection, which it reuses even if the connection is marked as broken.
+/// Returns a pool of one connection. The pool reuses that connection even if it is marked as broken.
 pub fn ignoring_pool(url: &str) -> Pool<IgnoringManager> {
     Pool::builder().max_size(1).build(IgnoringManager(Manager::new(url))).expect("a pool")
 }

@@ -3,7 +3,8 @@
 
 use std::{env, path::PathBuf, process::Command};
 
-/// Returns the Python of the virtual environment into which `tests/setup.sh` installs `tests/interop/requirements.txt`.
+/// Returns the Python interpreter of the virtual environment that `tests/setup.sh` creates from
+/// `tests/interop/requirements.txt`.
 pub fn python() -> Option<PathBuf> {
     let test = env::current_exe().expect("a path");
     let target = test.ancestors().nth(3).expect("the folder above `debug/deps`");

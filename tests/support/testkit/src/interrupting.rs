@@ -27,8 +27,8 @@ const ERROR: u8 = 0xFF;
 /// The capability flag `CLIENT_QUERY_ATTRIBUTES`, which client and server negotiate in the handshake.
 const QUERY_ATTRIBUTES: u32 = 1 << 27;
 
-/// The statement that the proxy sends instead of a command, or after it. The server then raises the error itself, so
-/// the session's diagnostics look like those of an interrupted statement.
+/// The statement that the proxy sends in place of a command, or right after a command. It makes the server itself raise
+/// the error, so the session's diagnostics look like those of an interrupted statement.
 const INTERRUPTED: &str =
     "SIGNAL SQLSTATE '70100' SET MYSQL_ERRNO = 1317, MESSAGE_TEXT = 'Query execution was interrupted'";
 
@@ -64,7 +64,7 @@ enum Effect {
 }
 
 impl InterruptingProxy {
-    /// Starts a proxy for the server at `tcp_url`. It interrupts nothing until the test asks for that.
+    /// Starts a proxy for the server at `tcp_url`. The proxy interrupts nothing until the test tells it to.
     ///
     /// # Panics
     ///
@@ -90,7 +90,6 @@ impl InterruptingProxy {
         Self { url: url.into(), shared }
     }
 
-    /// Returns the URL that connects through the proxy.
     #[must_use]
     pub fn url(&self) -> &str {
         &self.url
@@ -101,14 +100,14 @@ impl InterruptingProxy {
         self.start(times, sql, Effect::Fails);
     }
 
-    /// Lets the server execute the next command whose SQL contains `sql`, but reports to the client that it was
+    /// Lets the server execute the next command whose SQL contains `sql`, but tells the client that the command was
     /// interrupted.
     pub fn interrupt_after(&self, sql: &str) {
         self.start(1, sql, Effect::FailsAfterwards);
     }
 
-    /// Makes the next `times` writes whose SQL contains `sql` succeed without changing a row. MariaDB 11.8 may respond
-    /// that way to an interrupted write.
+    /// Makes the next `times` matching writes succeed without changing a row. A write matches if its SQL contains
+    /// `sql`. This imitates MariaDB 11.8, which may report success for an interrupted write.
     pub fn interrupt_silently(&self, times: u32, sql: &str) {
         self.start(times, sql, Effect::FindsNoRow);
     }
@@ -164,8 +163,8 @@ impl Shared {
         capabilities: u32,
         statements: &Statements,
     ) -> io::Result<()> {
-        // If query attributes were negotiated, as libmysqlclient does, each query must begin with a list of them. The
-        // proxy's own queries then send an empty list (MySQL manual, "Query Attributes").
+        // If the client has negotiated query attributes, as libmysqlclient does, each query must begin with a list of
+        // attributes. The proxy then adds an empty list to its own queries (MySQL manual, "Query Attributes").
         let mut attributes: &[u8] = &[];
         loop {
             let packet = read_packet(&mut client)?;
@@ -204,7 +203,8 @@ impl Shared {
         }
     }
 
-    /// Returns what to do with a command, and counts it. Returns `None` if the command is to be forwarded unchanged.
+    /// Returns the effect to apply to a command, or `None` if the command is to be forwarded unchanged. Counts each
+    /// affected command.
     fn effect_on(&self, sql: &str, is_prepare: bool) -> Option<Effect> {
         let mut remaining = lock(&self.remaining);
         let interrupts = (!is_prepare || *lock(&self.effect) == Effect::Fails)
@@ -221,12 +221,13 @@ impl Shared {
 /// The state of one connection's statements, shared by the threads that forward its commands and its responses.
 #[derive(Default)]
 struct Statements {
-    /// The SQL of the statement that is being prepared, until the server responds with its id.
+    /// The SQL of the statement that is being prepared. It is kept here until the server responds with the statement's
+    /// id.
     preparing: Mutex<Option<String>>,
     /// The SQL of each prepared statement, by its id.
     prepared: Mutex<HashMap<u32, String>>,
-    /// Set for [`Effect::FailsAfterwards`]. The proxy then discards the server's packets up to the next error, so the
-    /// client never sees the command's real response.
+    /// Whether the proxy discards the server's packets up to the next error. [`Effect::FailsAfterwards`] sets this
+    /// flag, so that the client never sees the command's real response.
     discards_responses: AtomicBool,
 }
 

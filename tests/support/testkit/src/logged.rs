@@ -33,7 +33,7 @@ impl Log for Collector {
     }
 
     fn log(&self, record: &Record<'_>) {
-        // The example code that the `guides` suite copies from the documentation also logs, so capture its records too.
+        // The `guides` suite runs examples from the documentation. Capture the log records of those examples too.
         if record.target() == "diesel_named_lock" || record.target().starts_with("guides::") {
             let mut keys = Keys(Vec::new());
             record.key_values().visit(&mut keys).unwrap();

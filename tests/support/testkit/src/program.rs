@@ -14,7 +14,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::common::{PATIENCE, wait_at_most, wait_until};
 
-/// A running program. Dropping this value kills it.
+/// A running program. Dropping this value kills the program.
 pub struct Program {
     process: Child,
     pub stdout: Output,
@@ -22,8 +22,8 @@ pub struct Program {
 }
 
 impl Program {
-    /// Starts `command` and captures its output. Its standard input is an empty pipe that stays open until
-    /// [`close_input`](Self::close_input) is called or this value is dropped.
+    /// Starts `command` and captures its output. The program's standard input is an empty pipe, which stays open until
+    /// [`close_input`](Self::close_input) is called or the `Program` is dropped.
     pub fn start(command: &mut Command) -> Self {
         let pipes = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut process = pipes.spawn().expect("a program that was built");
@@ -71,8 +71,8 @@ pub struct Finished {
 }
 
 impl Program {
-    /// Closes the program's input, and waits for the program to exit. Also waits until its output pipes are closed,
-    /// which its child processes may delay.
+    /// Closes the program's input, and waits for the program to exit. Also waits until the output pipes are closed. The
+    /// program's child processes may keep those pipes open for longer.
     #[track_caller]
     pub fn finish(&mut self) -> Finished {
         self.close_input();

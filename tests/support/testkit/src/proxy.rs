@@ -73,7 +73,6 @@ impl Proxy {
         Self { url, shared }
     }
 
-    /// Returns the URL that connects through the proxy.
     pub fn url(&self) -> &str {
         &self.url
     }
@@ -97,7 +96,8 @@ impl Proxy {
         self.each(|link| link.set(Mode::Forward));
     }
 
-    /// Waits until the partition has held back a request, or the response to a request that was in flight.
+    /// Waits until the partition has held back some data. That is either a request, or the response to a request that
+    /// was already in flight.
     pub fn until_withheld(&self) {
         wait_until("something to be withheld", || {
             lock(&self.shared.links).iter().any(|link| link.has_withheld.load(Ordering::Relaxed))

@@ -32,8 +32,8 @@ pub fn round_trips_of<C: LoadConnection<Backend = Db>>(conn: &mut C, work: impl 
     (third.0 - second.0 - (second.0 - first.0), third.1 - second.1 - (second.1 - first.1))
 }
 
-/// Returns a number that increases whenever `session` runs a statement. It is read through another connection, so that
-/// reading it doesn't change it.
+/// Returns a number that increases whenever `session` runs a statement. The query runs on another connection, so it
+/// doesn't affect the number.
 pub fn statement_counter(session: u64) -> i64 {
     let query = if is_mysql() {
         format!(

@@ -15,28 +15,29 @@ use diesel::{
 
 use crate::{backend::DbConnection, hooks::before_each_statement, interrupting::InterruptingProxy};
 
-/// Both statements with which the crate probes the statement cache contain this text. If the cache is on, Diesel's hook
-/// reports the second statement, but Diesel sends the first one again. So the proxy matches on the common text.
+/// The crate probes the statement cache with two statements, which both contain this text. If the cache is on, Diesel
+/// reports the second statement to its hook, but actually sends the first statement again. The proxy therefore has to
+/// match this text instead of the reported SQL.
 const PROBE: &str = "@diesel_named_lock_probe";
 
-/// One run of an operation, in which one of its statements fails.
+/// One run of an operation. One of the operation's statements fails during this run.
 #[derive(Clone)]
 pub struct StatementFailure {
     proxy: Arc<InterruptingProxy>,
-    /// The statement that fails, counted from 1.
+    /// The position of the statement that is chosen to fail, counted from 1.
     number: u32,
-    /// How many attempts of that statement fail.
+    /// How many attempts to execute the chosen statement fail.
     times: u32,
-    /// Whether the operation got as far as that statement.
+    /// Whether the operation reached the chosen statement.
     refused: Arc<AtomicBool>,
     autocommit: bool,
 }
 
-/// Returns runs of an operation, each of which makes one of the operation's statements fail.
+/// Returns a sequence of runs for an operation. Each run makes one of the operation's statements fail.
 ///
-/// There are four series of runs: the statement fails either once or at every attempt, and autocommit is either on or
-/// off. Each series ends with a run in which nothing fails. Each run prints its failing statement, so the last such
-/// line in a failed test's output identifies the run.
+/// The runs form four series. The series differ in whether the statement fails once or at every attempt, and in whether
+/// autocommit is on. Each series ends with a run in which nothing fails. Each run prints its failing statement, so if a
+/// test fails, the last statement in its output identifies the run.
 pub fn statement_failures(tcp_url: &str) -> impl Iterator<Item = StatementFailure> + use<> {
     let proxy = Arc::new(InterruptingProxy::to(tcp_url));
     [(true, 1), (true, u32::MAX), (false, 1), (false, u32::MAX)].into_iter().flat_map(move |(autocommit, times)| {
@@ -81,7 +82,8 @@ impl StatementFailure {
         format!("SET autocommit = {}", u8::from(self.autocommit))
     }
 
-    /// Returns a hook that counts statements, and tells the proxy to interrupt the chosen one just before it is sent.
+    /// Returns a hook that counts statements. Just before the chosen statement is sent, the hook tells the proxy to
+    /// interrupt it.
     fn hook(&self) -> impl Instrumentation {
         let (failure, mut sent) = (self.clone(), 0);
         before_each_statement(move |sql| {

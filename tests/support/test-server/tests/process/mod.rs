@@ -6,13 +6,13 @@ use std::process::{Child, Command, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-/// A running `test-server` program, which owns a database server. Dropping this kills the program.
+/// A running `test-server` program, which owns a database server. Dropping this value kills the program.
 pub struct ServerProgram(Child);
 
 impl ServerProgram {
     pub fn command(environment: &[(&str, &str)]) -> Command {
-        // Tests that run in the background or under nohup ignore some signals. The program would inherit that, so `env`
-        // restores the default handlers.
+        // Tests that run in the background or under nohup ignore some signals, and the program would ignore them too.
+        // `--default-signal` restores the default handling.
         let mut command = Command::new("env");
         command.args(["--default-signal", env!("CARGO_BIN_EXE_test-server")]).envs(environment.iter().copied());
         command

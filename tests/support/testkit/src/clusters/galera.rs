@@ -96,8 +96,8 @@ fn start_node(port: u16, peers: &[u16], basedir: Option<&Path>) -> Server {
         "gcache.size=1M",
         // A restarted node joins like a new one, instead of recovering its saved view of the cluster.
         "pc.recovery=FALSE",
-        // With the default timeouts, it can take fifteen seconds to detect an unresponsive node. With shorter timeouts
-        // than these, a busy machine evicts healthy nodes.
+        // With the default timeouts, it can take fifteen seconds to detect an unresponsive node. If the timeouts were
+        // any shorter than these, the cluster would evict healthy nodes on a busy machine.
         "evs.suspect_timeout=PT5S",
         "evs.inactive_timeout=PT7.5S",
         "evs.install_timeout=PT7.5S",
@@ -117,8 +117,8 @@ fn start_node(port: u16, peers: &[u16], basedir: Option<&Path>) -> Server {
     start(&options.iter().map(String::as_str).collect::<Vec<_>>())
 }
 
-/// Creates a folder for `--basedir`, in which a server looks for the state transfer script (`bin`) and for its error
-/// messages (`share`).
+/// Creates a folder for `--basedir`. A server looks for the state transfer script in the subfolder `bin`, and for its
+/// error messages in `share`.
 fn basedir() -> TempDir {
     let shared_server_variable = |folder: &str| -> String {
         diesel::select(diesel::dsl::sql::<Text>(folder)).get_result(&mut connect()).expect("its name")

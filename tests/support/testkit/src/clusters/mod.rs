@@ -64,7 +64,7 @@ pub fn signal(server: &Server, signal: Signal) {
 /// Suspends the server with SIGSTOP. It stops responding, but its connections stay open.
 pub fn stop(server: &Server) {
     signal(server, Signal::STOP);
-    // The server's threads keep running until one of them handles the signal, so wait until all have stopped.
+    // The server keeps running until one of its threads handles the signal, so wait until all threads have stopped.
     wait_until("all threads to stop", || has_stopped(server).unwrap_or(false));
 }
 

@@ -1,4 +1,4 @@
-//! Helpers that open async connections by URL, and that drop a future after a given number of polls.
+//! Helpers for opening an async connection by URL, and for dropping a future after a given number of polls.
 
 use std::{
     future::poll_fn,
@@ -19,13 +19,13 @@ pub async fn connect_to(url: &str) -> AsyncDbConnection {
     AsyncDbConnection::establish(&async_driver_url(url)).await.expect("an async connection")
 }
 
-/// Adapts a URL for mysql_async. Removes the parameters, which are meant for the C client libraries, and stops the
-/// driver from switching to the server's Unix socket, which would bypass a proxy.
+/// Adapts a URL for mysql_async. Removes the URL's parameters, because they are meant for the C client libraries. Also
+/// stops the driver from switching to the server's Unix socket, because that would bypass a proxy.
 pub fn async_driver_url(url: &str) -> String {
     format!("{}?prefer_socket=false", url.split('?').next().expect("a part before it"))
 }
 
-/// Returns whether the connection is marked as broken, which a pool checks before it reuses a connection.
+/// Returns whether the connection is marked as broken. A pool makes the same check before it reuses a connection.
 pub fn is_marked_broken(conn: &mut AsyncDbConnection) -> bool {
     <AsyncDbConnection as AsyncConnection>::TransactionManager::is_broken_transaction_manager(conn)
 }
