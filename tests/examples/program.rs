@@ -8,8 +8,8 @@ pub use testkit::program::Program;
 
 /// Returns a command that runs the example `name` against the test server.
 pub fn example(name: &str) -> Command {
-    // A test run in the background or under nohup ignores some signals, and child processes would inherit that.
-    // `--default-signal` restores the default handling.
+    // If the tests run in the background or under nohup, they ignore some signals, and child processes would ignore
+    // those signals too. `--default-signal` restores the default handling.
     let mut command = Command::new("env");
     command.arg("--default-signal").arg(folder().join(name)).env("DATABASE_URL", server().url());
     command
@@ -21,8 +21,9 @@ fn folder() -> &'static PathBuf {
     static FOLDER: LazyLock<PathBuf> = LazyLock::new(|| {
         let release = if cfg!(debug_assertions) { None } else { Some("--release") };
         let mut build = Command::new(env!("CARGO"));
-        // Remove the variables that Cargo sets for a test. Build scripts that read them, such as that of `ring`, would
-        // run again. Many crates would then be rebuilt, both now and in the next build without these variables.
+        // Remove the variables that Cargo sets for a test. Otherwise Cargo would rerun the build scripts that read
+        // these variables, such as `ring`'s. Many crates would then be rebuilt, both now and in the next build without
+        // these variables.
         for (variable, _) in env::vars_os() {
             let is_of = |prefix| variable.to_str().is_some_and(|name| name.starts_with(prefix));
             if is_of("CARGO_PKG_") || is_of("CARGO_MANIFEST_") || is_of("CARGO_CFG_") {

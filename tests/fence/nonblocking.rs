@@ -168,8 +168,9 @@ async fn next_token_fails_after_the_application_has_cancelled_a_query() {
     assert_free_soon(&name);
 }
 
-/// An async check begins with a ping, which the first check leaves in the statement cache. The second check therefore
-/// executes its ping without preparing it, and can receive the response to the cancelled query instead of its own.
+/// An async check begins with a ping. The test's first check leaves that ping in the statement cache, so the second
+/// check executes the ping without preparing it. The ping can then receive the response to the cancelled query instead
+/// of its own response.
 // This test needs a multi-threaded runtime. With a single thread, the dropped connections would still be open at the
 // end, and `DROP DATABASE` would wait for their transactions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -131,8 +131,8 @@ fn without_checkout_tests_a_lock_pool_replaces_closed_connections_and_a_plain_se
     NamedLockPool::new(pool).run(&lock, |_| Ok::<_, NamedLockError>(())).unwrap();
 }
 
-/// A caller that fails to acquire the lock then looks up its holder. These sections are so short that the lock is often
-/// free again by then, which must not cause an error.
+/// When a caller fails to acquire the lock, it looks up the lock's holder. The sections here are so short that the lock
+/// is often free again by then. Finding no holder must not cause an error.
 #[test]
 fn the_no_wait_example_never_fails_under_contention() {
     let caller = || {

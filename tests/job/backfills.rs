@@ -1,5 +1,5 @@
-//! Tests a job that runs both for keys and for periods under one name. `tests/install` tests the same together with
-//! real processes of release 54a3d8e.
+//! Tests a job that runs both for keys and for periods under one name. `tests/install` also tests this kind of job
+//! alongside real processes of release 54a3d8e.
 
 use std::time::Duration;
 
@@ -15,7 +15,8 @@ fn jobs() -> [SingletonJob; 3] {
     [job.clone(), job.clone().once_per(DAY), job.once_for("last-friday")]
 }
 
-/// Records a run in the way that release 54a3d8e does: in the job's row and, unless `key` is empty, in the key's row.
+/// Records a run in the way that release 54a3d8e does. The run is written to the job's row, and also to the key's row
+/// unless `key` is empty.
 fn record_old_run(job: &SingletonJob, conn: &mut DbConnection, at: Duration, key: &str, succeeds: bool) {
     set_clock(conn, at);
     let (job, now) = (job.name(), "UTC_TIMESTAMP(6)");

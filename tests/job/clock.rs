@@ -17,7 +17,7 @@ fn after_the_clock_is_set_back_a_whole_interval_must_pass() {
     assert_eq!(run(&job, &mut conn).unwrap(), RAN);
 
     // Set the clock back by three hours. The interval must count from the first call that sees the change, and later
-    // calls must not restart it.
+    // calls must not restart the interval.
     let seen = set_clock(&mut conn, HOUR * 7);
     for ahead in [Duration::ZERO, HOUR / 2, HOUR - Duration::from_micros(1)] {
         set_clock(&mut conn, HOUR * 7 + ahead);

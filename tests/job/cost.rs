@@ -32,7 +32,7 @@ pub fn count_round_trips(conn: &mut DbConnection, work: impl FnOnce(&mut DbConne
 }
 
 /// The session's `autocommit` setting is read along with the job's ledger row. A job's first run has no row to read, so
-/// it can't rely on autocommit and takes more round trips.
+/// it can't rely on autocommit. It therefore takes more round trips.
 #[test]
 fn a_run_takes_13_round_trips_a_first_run_16_and_a_call_that_is_not_due_3() {
     let database = database_with_ledger();

@@ -104,7 +104,7 @@ pub const NEVER_AGAIN: JobOutcome<()> = JobOutcome::NotDue { next: None };
 /// The timeout can't be much shorter, because a busy machine may delay a ping by several seconds.
 pub const SHORT_WAIT_TIMEOUT: &str = "SET wait_timeout = 10";
 
-/// Returns once the server has ended an idle session with a longer timeout than [`SHORT_WAIT_TIMEOUT`].
+/// Returns once the server has ended an idle session whose `wait_timeout` is longer than [`SHORT_WAIT_TIMEOUT`].
 pub fn outlast_wait_timeout() {
     let name = unique_name("idle");
     let mut idle = hold_elsewhere(&name);

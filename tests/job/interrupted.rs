@@ -52,8 +52,8 @@ fn a_run_is_recorded_although_ledger_statements_are_interrupted_repeatedly() {
 fn the_end_of_a_run_is_recorded_although_its_statements_are_interrupted_repeatedly() {
     let database = database_with_ledger();
     let (proxy, mut conn) = connect_through_proxy(&database);
-    // To record a failure, the job also reads the ledger to check that the row belongs to its session, and sends a
-    // `ROLLBACK`.
+    // To record a failure, the job also sends a `ROLLBACK` and reads the ledger. That read checks that the ledger's row
+    // belongs to the job's session.
     let failure_statements = ["UPDATE named_lock_ledger", "COMMIT", "ROLLBACK", "FROM named_lock_ledger"];
     for (succeeds, statements) in [(true, &STATEMENTS[2..]), (false, &failure_statements)] {
         for (statement, times) in statements.iter().flat_map(|statement| TIMES.map(|times| (statement, times))) {
@@ -103,7 +103,7 @@ fn an_interrupted_rollback_in_the_closure_fails_the_run_and_commits_nothing() {
 }
 
 /// The proxy interrupts every statement that names the ledger table. If the job sent a query to check whether the table
-/// exists, that query would fail too, and must not be taken to mean that the table is missing.
+/// exists, that query would fail too. The job must not conclude from this failure that the table is missing.
 #[test]
 fn a_ledger_is_not_reported_as_missing_if_every_read_is_interrupted() {
     let database = database_with_ledger();
@@ -234,8 +234,9 @@ fn failing_to_record_that_the_clock_was_set_back_is_an_error() {
 #[test]
 fn a_run_that_another_host_finished_just_before_the_lock_is_not_repeated_although_commits_fail() {
     let database = database_with_ledger();
-    // All statements fail from number `first_to_fail` until `GET_LOCK`. Number 3 is the commit that follows the read of
-    // the ledger. Once the lock is held, another `commits_under_lock` commits fail.
+    // Starting with statement number `first_to_fail`, every statement fails until the job sends `GET_LOCK`. Statement 3
+    // is the commit that follows the read of the ledger. `commits_under_lock` is the number of commits that fail once
+    // the lock is held.
     for (first_to_fail, commits_under_lock) in [(1, 0), (3, 0), (3, ATTEMPTS)] {
         let (job, (proxy, mut conn)) = (job("stale").once_for("key"), connect_through_proxy(&database));
         conn.batch_execute("SET autocommit = 0; SELECT * FROM named_lock_ledger").unwrap();

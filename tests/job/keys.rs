@@ -12,7 +12,8 @@ use testkit::{common::*, hooks::*};
 
 use crate::database::*;
 
-/// Starts a thread for each of `machines`, which tries every key in `0..keys`. Asserts that each key ran exactly once.
+/// Starts a thread for each of `machines`. Each thread tries to run the job for every key in `0..keys`. Asserts that
+/// each key ran exactly once.
 fn assert_each_key_runs_once(machines: [&SingletonJob; 3], keys: u64) {
     let (database, done) = (database_with_ledger(), Mutex::new(Vec::new()));
     let run_all_keys = |job: &SingletonJob| {
@@ -79,8 +80,8 @@ fn a_running_key_is_busy_whichever_lock_each_machine_uses() {
     }
 }
 
-/// A caller with `lock_per_key` must detect the running key first. Otherwise it would wait ten seconds for the job's
-/// lock.
+/// A caller with `lock_per_key` must notice the key's run before it requests the job's lock. Otherwise the caller would
+/// wait ten seconds for that lock.
 #[test]
 fn a_key_that_runs_under_the_job_lock_is_reported_as_busy_without_waiting() {
     let (database, shared) = (database_with_ledger(), job("no_wait").once_for(1));

@@ -37,8 +37,8 @@ fn a_run_that_releases_its_lock_by_hand_is_an_error_and_shows_as_failed() {
     assert!(matches!(&state, JobState::Failed { error, .. } if error.contains("was lost")), "{state:?}");
 }
 
-/// Once the first run has lost its lock, the second caller can't distinguish it from an abandoned run, and so runs the
-/// job.
+/// Once the first run has lost its lock, the second caller can't distinguish that run from an abandoned one. The second
+/// caller therefore executes the job.
 #[test]
 fn a_run_that_lost_its_lock_does_not_overwrite_the_record_of_a_later_run() {
     let database = database_with_ledger();

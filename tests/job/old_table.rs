@@ -1,5 +1,5 @@
-//! Tests jobs on the ledger table of older releases, before and after its upgrade. `tests/install` also runs an old
-//! release against the upgraded table.
+//! Tests jobs on the ledger table of older releases, before and after that table is upgraded. `tests/install` also runs
+//! an old release against the upgraded table.
 
 use diesel::connection::SimpleConnection;
 use diesel_named_lock::job::{JobError, SingletonJob, read_ledger};

@@ -119,7 +119,7 @@ fn uncommitted_writes_of_a_failed_closure_are_rolled_back_and_the_failure_is_rec
 }
 
 /// The end of the run can't be recorded because another session locks the job's row. If the job left the closure's
-/// transaction open, the next `BEGIN` on the connection would commit it.
+/// transaction open, the next `BEGIN` on the connection would commit that transaction.
 #[test]
 fn uncommitted_writes_are_rolled_back_if_the_end_of_the_run_cannot_be_recorded() {
     let database = database_with_ledger();
@@ -142,8 +142,8 @@ fn uncommitted_writes_are_rolled_back_if_the_end_of_the_run_cannot_be_recorded()
     }
 }
 
-/// The closure switches to a database without the ledger. Recording the failure therefore stops before it reaches its
-/// usual `ROLLBACK`.
+/// The closure switches to a database without the ledger. The code that records the failure therefore stops before it
+/// sends its usual `ROLLBACK`.
 #[test]
 fn uncommitted_writes_are_rolled_back_if_a_panic_cannot_be_recorded() {
     let (database, job) = (database_with_ledger(), job("unrecorded").at_most_every(HOUR));

@@ -1,4 +1,4 @@
-//! Helpers that create candidates and leaders, and the idle limits that the tests use.
+//! Defines the idle limits for the tests, and helpers that create candidates and leaders.
 
 use std::time::{Duration, Instant};
 
@@ -14,8 +14,8 @@ pub type Leader = Leadership<DbConnection>;
 /// delay a ping by several seconds.
 pub const LIMIT: Duration = PATIENCE;
 
-/// The idle limit for a leader whose session is killed. It is short enough for the leader to notice within
-/// `AMPLE_TIME`.
+/// The idle limit for a leader whose session is killed. The limit is short enough for the leader to notice the loss
+/// within `AMPLE_TIME`.
 pub const LIMIT_IF_KILLED: Duration = Duration::from_secs(15);
 
 /// The idle limit for a leader that becomes unreachable.

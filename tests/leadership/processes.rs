@@ -14,8 +14,9 @@ use crate::fixture::*;
 const CHILD_TEST: [&str; 3] =
     ["--exact", "processes::a_leader_that_is_killed_is_followed_by_another_process", "--nocapture"];
 
-/// Runs a candidate in a child process. It prints its connection id, and prints "leads" once it is elected. After
-/// [`Child::proceed`], it prints the results of `is_leader` and `stepped_down`, and whether `resign` succeeded.
+/// Runs a candidate in a child process. The child prints its connection id, and prints "leads" once it is elected.
+/// After [`Child::proceed`], it prints the results of `is_leader` and `stepped_down`. Finally, it prints whether
+/// `resign` succeeded.
 fn child_main(arguments: &[String]) {
     let [url, name, limit] = arguments else { panic!("three arguments: {arguments:?}") };
     let limit = Duration::from_secs(limit.parse().expect("a number"));

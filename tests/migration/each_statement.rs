@@ -13,8 +13,8 @@ use testkit::{
 
 use crate::fixture::*;
 
-/// Statements with which the test migrations change their session. After `LOCK TABLES`, restoring the session unlocks
-/// the tables, which commits implicitly. So only the first entry can reveal a missing `COMMIT`.
+/// Statements with which the test migrations change their session. Only the first entry can reveal a missing `COMMIT`.
+/// With the second entry, the crate unlocks the tables when it restores the session, and unlocking commits implicitly.
 const SESSION_CHANGES: [&str; 2] = [
     "SET foreign_key_checks = 0",
     "SET foreign_key_checks = 0; LOCK TABLES steps WRITE, __diesel_schema_migrations WRITE",
@@ -83,7 +83,7 @@ fn a_successful_redo_commits_both_the_revert_and_the_run() {
 }
 
 /// The other tests in this file would not notice if the crate ignored a failed `COMMIT`. Before Diesel's harness reads
-/// the applied versions, it sends a `CREATE TABLE`, which commits them implicitly.
+/// the applied versions, it sends a `CREATE TABLE`, which implicitly commits any uncommitted versions.
 #[test]
 fn a_commit_that_fails_at_every_attempt_fails_the_migration() {
     let (database, folder) = (database(), migrations(&[("1_one", "SET autocommit = 0", "DO 0")]));

@@ -96,7 +96,7 @@ fn the_report_finds_both_upgrades_that_were_recorded_without_effect() {
 }
 
 /// After a refused `COMMIT`, Diesel before 2.3.14 still considers the transaction open. This test is outside the
-/// `galera` module because the test runs with the oldest dependencies skip that module.
+/// `galera` module because that module is skipped when the suite runs with the oldest dependencies.
 #[test]
 fn on_galera_a_migration_of_the_crate_is_retried_after_a_refused_commit() {
     if is_mysql() {

@@ -20,8 +20,9 @@ fn multiplying_migrations(last_statement: &str) -> TempDir {
     ])
 }
 
-/// Runs the migrations through a proxy that withholds the response to the second migration until `stall` returns.
-/// That migration sets its session's `wait_timeout` to the given SQL expression. `stall` receives the session's id.
+/// Runs the migrations through a proxy that withholds the response to the second migration until `stall` returns. That
+/// migration sets its session's `wait_timeout` to the SQL expression in the `wait_timeout` argument. `stall` receives
+/// the session's id.
 fn migrate_through_stall(
     database: &Database,
     wait_timeout: &str,

@@ -1,5 +1,5 @@
-//! Tests one connection that switches between databases with `USE`. This needs care because a prepared statement keeps
-//! using the database in which it was prepared.
+//! Tests one connection that switches between databases with `USE`. Switching needs care because a prepared statement
+//! keeps using the database in which it was prepared.
 
 use diesel::{
     connection::{CacheSize, SimpleConnection},

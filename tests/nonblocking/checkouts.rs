@@ -71,8 +71,8 @@ async fn a_section_replaces_at_most_as_many_stale_connections_as_the_pool_size()
     }
 }
 
-/// The pool must release a lock that no task takes over, rather than kill the session. A `KILL` needs a second
-/// checkout, and could hit the next section that uses the session.
+/// If no task takes over the lock, the pool must release the lock instead of killing the session. A `KILL` needs a
+/// second checkout, and could hit the next section that uses the session.
 #[tokio::test]
 async fn a_lock_is_released_without_a_second_checkout_if_the_next_task_is_dropped_during_the_hand_off() {
     let (name, locks) = (unique_name("unclaimed"), locks_with_stale(0));

@@ -42,8 +42,8 @@ async fn work<C: NamedLockConnection<Db>>(conn: &mut C) -> Outcome {
 /// `section(wait)` must run one section through `drop_at(wait, ..)`.
 async fn drop_at_each<P: ConnectionPool<Db>>(pool: &P, name: &str, section: impl AsyncFn(u32) -> Option<Outcome>) {
     const AWAITS: u32 = 12;
-    /// A future doesn't suspend if its response has already arrived, which is common on a busy machine. The same count
-    /// of suspensions can thus stop at different awaits, so try each count several times.
+    /// A future doesn't suspend if its response has already arrived, which is common on a busy machine. After the same
+    /// number of suspensions, a section can thus be at different awaits, so try each number several times.
     const MIN_ROUNDS: u32 = 4;
     /// Every round drops at least one section, so this many rounds are sure to drop more than `AWAITS` sections.
     const MAX_ROUNDS: u32 = 2 * AWAITS;

@@ -20,8 +20,8 @@ use tokio::{
     time::{self, sleep},
 };
 
-/// A waiting session outlives its closed connection for a moment. A pool allows this many such sessions in addition to
-/// its size.
+/// The number of closing sessions that a pool allows in addition to its size. A session that waits for a lock lives on
+/// for a moment after its connection is closed.
 const MAX_CLOSING: usize = 16;
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -55,8 +55,8 @@ async fn sixteen_dropped_waits_free_their_pool_slots_within_a_second_and_the_sev
         drop_when(all, "all of them to wait", || waiting_sessions(&database) == names.len()).await;
         let start = Instant::now();
         drop(waits);
-        // If dropping the waits took too long, the pool may have stopped counting the first session as closing before
-        // the last wait was dropped. Start over in that case.
+        // The pool counts a session as closing only for a limited time. If dropping the waits took too long, the first
+        // session's time may have run out before the last wait was dropped, so start over.
         if start.elapsed() < SECOND {
             break (locks, database);
         }

@@ -106,7 +106,8 @@ async fn a_transaction_left_open_is_rolled_back_and_reported_at_the_release() {
     let GuardError { mut conn, error, .. } = guard.release().await.map(drop).unwrap_err();
     assert!(matches!(error, NamedLockError::TransactionLeftOpen { depth: Some(1), .. }), "{error:?}");
     assert_free(&name);
-    // Count on the session that inserted the row, because it would also see the row if its transaction were still open.
+    // Run the query in the session that inserted the row, because that session would see the row even if the
+    // transaction were still open.
     assert_eq!(number(&mut conn, &format!("SELECT COUNT(*) AS number FROM {table}")).await, 0);
 }
 

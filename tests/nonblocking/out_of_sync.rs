@@ -54,8 +54,8 @@ async fn a_section_whose_closure_leaves_rows_unread_is_lost_and_frees_its_lock()
     assert_free_soon(&name);
 }
 
-/// Runs a section that drops an `UPDATE` while it waits for a row lock. Asserts that the section is lost, and that the
-/// next section runs although the row is still locked.
+/// Runs a section that drops an `UPDATE` while that statement waits for a row lock. Asserts that the section is lost,
+/// and that the next section runs although the row is still locked.
 async fn assert_next_task_runs_after_a_dropped_statement<P: ConnectionPool<Db>>(pool: P) {
     let (name, locks, mut other) = (unique_name("stuck"), NamedLockPool::new(pool), connect().await);
     let table = table(&mut other).await;
@@ -100,8 +100,8 @@ async fn the_next_task_does_not_wait_for_a_dropped_statement_on_deadpool() {
     assert_next_task_runs_after_a_dropped_statement(deadpool_of(2)).await;
 }
 
-/// After a cancelled prepare, the driver mistakes the cancelled statement for the next one that it prepares. It would
-/// execute the wrong statement if both had the same number of parameters.
+/// After a cancelled prepare, the driver mistakes the cancelled statement for the next one that it prepares. The driver
+/// would execute the wrong statement if both statements had the same number of parameters.
 #[tokio::test]
 async fn a_statement_cancelled_during_its_prepare_is_not_executed_in_place_of_the_release() {
     let (name, mut conn, mut other) =

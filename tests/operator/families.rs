@@ -51,8 +51,8 @@ fn first_in_line(family: &LockFamily) -> Option<u64> {
 }
 
 /// Returns the connection IDs of the sessions that wait behind the first in line. A section first tries to acquire
-/// without waiting, and can briefly be listed then too. That attempt's statement contains `FIELD(`, so we filter it
-/// out.
+/// without waiting, and may briefly be listed as a waiter during that attempt. We filter out those sessions, which we
+/// recognize by `FIELD(` in their statement.
 fn waiters(family: &LockFamily) -> Vec<u64> {
     let waits = |waiter: &&SessionInfo| waiter.statement.as_ref().is_some_and(|text| !text.contains("FIELD("));
     family.waiters.iter().filter(waits).map(|waiter| waiter.connection_id.get()).collect()

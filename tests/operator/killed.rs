@@ -27,8 +27,8 @@ use crate::fixture::*;
 /// The minimum time for which each test repeats its query.
 const MIN_DURATION: Duration = Duration::from_secs(3);
 
-/// Calls `query` repeatedly while `killer` keeps sending `KILL QUERY` to the session of `conn`. The closure returns
-/// whether its query succeeded, and at least one call must succeed.
+/// Calls `query` repeatedly while `killer` keeps sending `KILL QUERY` to the session of `conn`. `query` returns whether
+/// it succeeded, and at least one call must succeed.
 fn repeat_under_kill_query(
     conn: &mut DbConnection,
     mut killer: DbConnection,

@@ -85,8 +85,8 @@ fn break_lock_returns_none_if_the_holder_releases_the_lock_after_a_denied_kill()
     assert_free(name.as_str());
 }
 
-/// MySQL lets only accounts with `SYSTEM_USER` kill the session of an account that has this privilege, such as root.
-/// See "Account Categories" in the MySQL manual.
+/// On MySQL, some accounts, such as root, have the `SYSTEM_USER` privilege. Only an account that also has this
+/// privilege may kill their sessions. See "Account Categories" in the MySQL manual.
 #[test]
 fn a_denied_kill_of_a_system_user_session_names_that_privilege() {
     let right = match is_mysql() {

@@ -30,7 +30,8 @@ fn one_section_can_hold_all_permits() {
     assert_all_free(&name, 64);
 }
 
-/// While a section waits for its second permit, it keeps its first permit, so that no later section can take it.
+/// While a section waits for its second permit, it keeps its first permit, so that no later section can take that
+/// permit.
 #[test]
 fn a_section_that_needs_several_permits_is_not_starved() {
     let name = unique_name("not_starved");

@@ -155,8 +155,8 @@ fn max_execution_time_does_not_shorten_a_wait_on_mysql() {
     permits(&name, 1).permit().timeout(LONG).run(&mut conn, lift).unwrap();
 }
 
-/// If two programs configure different numbers of permits for one name, as many sections can run at once as the
-/// larger number allows.
+/// If two programs configure different numbers of permits for one name, the larger number determines how many sections
+/// can run at once.
 #[test]
 fn a_holder_beyond_the_configured_number_of_permits_is_logged_as_a_warning() {
     let name = unique_name("numbers");

@@ -56,8 +56,9 @@ pub fn wait_until_queued(locks: &Locks, name: &LockName, threads: usize) {
     wait_until(&format!("{threads} threads to be in line"), || locks.waiting(name) == threads);
 }
 
-/// Acquires the lock on one thread, queues `others` more threads behind it, and then runs `first` in the holder's
-/// section. Each queued thread runs `other` with its position in the queue, counted from 0.
+/// Acquires the lock on one thread, queues more threads behind it, and then runs `first` in the holder's section.
+/// `others` is the number of queued threads. Each queued thread runs `other` with its position in the queue, counted
+/// from 0.
 ///
 /// The timeouts are long enough for a long queue on a busy machine.
 pub fn run_queued<A: Send, B: Send>(
@@ -124,8 +125,8 @@ pub fn round_trips_of_hand_offs(locks: &Locks, name: &LockName, hand_offs: usize
     between
 }
 
-/// Prepares the hand-off's query on every connection of the pool, by running a re-entrant section, which uses the same
-/// query.
+/// Prepares the hand-off's query on every connection of the pool. A re-entrant section uses the same query, so this
+/// function runs one on each connection.
 fn warm_up(locks: &Locks, name: &LockName) {
     let mut conns: Vec<_> = (0..locks.pool().max_size()).map(|_| locks.pool().get().unwrap()).collect();
     for conn in &mut conns {
@@ -164,7 +165,8 @@ pub struct QuickSection {
 }
 
 /// Queues three sections, of which the third runs `last`. The second section has an empty closure. With group
-/// confirmation, it may therefore hand off the lock before the server has confirmed that the lock is still held.
+/// confirmation, the second section may therefore hand off the lock before the server has confirmed that the lock is
+/// still held.
 ///
 /// Returns the results of the second section and of the third section's thread.
 pub fn behind_a_quick_section<M, T: Send>(

@@ -103,7 +103,7 @@ fn a_panic_does_not_fail_earlier_unconfirmed_sections() {
 }
 
 /// A section that awaits its confirmation queries the lock's holder just after a later section has released the lock.
-/// It finds the lock free, but must wait for the result of that release instead of returning `Lost`.
+/// The earlier section finds the lock free, but must wait for the result of that release instead of returning `Lost`.
 #[test]
 fn a_section_that_queries_the_holder_during_the_release_is_not_lost() {
     for panics in [false, true] {
@@ -229,7 +229,7 @@ fn a_section_that_lost_its_session_does_not_wait_for_a_long_section_behind_it() 
 }
 
 /// One thread nests `inner` inside `outer`, and the thread behind it nests them the other way round. If the first
-/// thread waited for the second to confirm its `inner` section, they would deadlock over `outer`.
+/// thread's `inner` section waited for a confirmation from the second thread, the threads would deadlock over `outer`.
 #[test]
 fn a_nested_section_does_not_wait_for_a_later_section_to_confirm_it() {
     let (locks, outer, inner) = (with_group_confirmation(pool(2)), lock_name("around"), lock_name("inside"));
@@ -334,8 +334,8 @@ impl HandleEvent for CheckInCounter {
     }
 }
 
-/// Makes the pool's next checkout return its connection to the first server, and returns that connection's id. This
-/// works because r2d2 hands out the most recently returned connection first.
+/// Ensures that the next checkout gets the connection that leads to the first server, and returns that connection's id.
+/// This works because r2d2 hands out the most recently returned connection first.
 fn make_next_checkout_use_first_server(locks: &NamedLockPool<AlternatingManager>) -> u64 {
     let mut conns = [locks.pool().get().unwrap(), locks.pool().get().unwrap()];
     let is_first = |conn: &mut _| {

@@ -104,8 +104,8 @@ fn acquiring_a_guard_times_out_in_the_queue_without_a_checkout() {
     assert_free(name.as_str());
 }
 
-/// The queue must not mistake the thread that acquired a guard for its current owner, or it would refuse this wait as a
-/// thread waiting for itself.
+/// The queue must not assume that the thread which acquired a guard still owns the guard. Otherwise the queue would
+/// conclude that the thread is waiting for itself, and would refuse the wait.
 #[test]
 fn a_thread_may_wait_for_a_lock_whose_guard_it_moved_to_another_thread() {
     let (locks, name) = (with_unlimited_hand_offs(2), lock_name("guard_given"));
@@ -268,8 +268,8 @@ fn a_watched_guard_hands_off_its_lock_when_dropped_and_detects_a_killed_session(
     assert_free_soon(name.as_str());
 }
 
-/// After the drop, the ping thread still has the guard and its connection, and is stuck waiting for the response to a
-/// ping or to the release. The next thread must get the lock anyway.
+/// After the watched guard is dropped, the ping thread still has the inner guard and its connection. That thread is
+/// stuck waiting for the response to a ping or to the release. The next thread in the queue must get the lock anyway.
 #[test]
 fn a_watched_guard_that_is_dropped_in_a_network_partition_leaves_its_lock_to_the_next_thread() {
     for waits_for_loss in [true, false] {

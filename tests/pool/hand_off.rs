@@ -212,8 +212,8 @@ fn a_transaction_begun_by_raw_sql_is_handed_off_only_on_mysql() {
     assert_eq!(number(&mut connect(), &rows), Some(0), "rolled back when the connection came back");
 }
 
-/// If a hand-off involved several locks, a re-entrant lock or a shared lock, the next section could lack some of its
-/// locks, or hold a lock that it never releases.
+/// A hand-off must not involve several locks, a re-entrant lock or a shared lock. Otherwise the next section could lack
+/// some of its locks, or hold a lock that it never releases.
 #[test]
 fn a_lock_is_handed_off_only_between_non_reentrant_sections_over_a_single_lock() {
     let name = unique_name("kinds");

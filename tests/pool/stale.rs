@@ -103,8 +103,8 @@ fn if_every_connection_is_dead_a_section_tries_the_pool_size_plus_one_and_logs_e
     assert_eq!(entries.iter().filter(|entry| entry.level == Level::Warn).count(), 3);
 }
 
-/// Kills the session that waits on the server while two other threads are queued behind it. Its thread must wait again
-/// on a new session, and all three threads must get the lock.
+/// One thread waits on the server, and two others are queued behind it. The test kills the first thread's session. That
+/// thread must wait again on a new session, and all three threads must get the lock.
 #[test]
 fn a_session_that_is_killed_while_it_waits_is_replaced() {
     // The pool uses its own database, so that the process list can distinguish its sessions from those of other tests.

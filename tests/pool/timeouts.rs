@@ -117,7 +117,8 @@ fn a_timeout_in_the_queue_does_not_name_a_former_holder() {
 #[test]
 fn the_queue_and_the_server_share_one_timeout() {
     let (locks, name) = (NamedLockPool::new(pool_without_ping(2)), lock_name("one_timeout"));
-    // The times are long so that, even on a busy machine, the wait that follows the queue stays well below `TIMEOUT`.
+    // Both durations are long, so that the remaining wait on the server stays well below `TIMEOUT` even on a busy
+    // machine.
     const TIMEOUT: Duration = Duration::from_secs(12);
     const IN_QUEUE: Duration = Duration::from_secs(10);
     let (outcome, after_queue) = thread::scope(|scope| {

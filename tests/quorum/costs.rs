@@ -12,8 +12,8 @@ use testkit::{
 
 use crate::fixture::*;
 
-/// The six round trips are the pool's connection test, reading the server's identity, setting the idle limit,
-/// acquiring, releasing, and restoring the timeouts.
+/// The first round trip is the pool's connection test. The other five read the server's identity, set the idle limit,
+/// acquire the lock, release the lock, and restore the timeouts.
 #[test]
 fn an_uncontended_section_takes_six_round_trips_on_each_node_and_prepares_no_statement() {
     assert_round_trips(6, Pool::builder, Ok(()));

@@ -25,8 +25,8 @@ pub const NAMES: [&str; 3] = ["a", "b", "c"];
 /// healthy node to respond on a busy machine.
 pub const ANSWER_WITHIN: Duration = Duration::from_secs(8);
 
-/// The idle limit for tests that have to run for longer than that limit. A node counts as lost if its periodic check is
-/// late by a third of the limit, so this value allows a delay of [`ANSWER_WITHIN`].
+/// The idle limit for tests that have to outlast their idle limit. A node counts as lost if its periodic check is late
+/// by a third of the limit, so this value allows a delay of [`ANSWER_WITHIN`].
 pub const SHORT_IDLE_LIMIT: Duration = ANSWER_WITHIN.saturating_mul(3);
 
 pub type TestQuorum = Quorum<Manager>;
@@ -85,7 +85,7 @@ pub fn lock(name: &str) -> NamedLock {
 }
 
 /// Returns a lock with a new name, for a section that must acquire all nodes or a particular node. A lock that was just
-/// used may still be held on one node, because a release does not wait for confirmations that it does not need.
+/// used may still be held on one node, because a release waits only for the confirmations that it needs.
 pub fn unheld_lock() -> NamedLock {
     lock(&unique_name("unheld"))
 }

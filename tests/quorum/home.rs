@@ -167,7 +167,8 @@ fn a_home_that_is_unreachable_for_the_idle_limit_frees_the_other_nodes() {
 #[test]
 fn a_statement_that_outlasts_the_idle_limit_on_a_healthy_home_does_not_lose_the_lock() {
     let lock = unheld_lock().idle_limit(SHORT_IDLE_LIMIT);
-    // The guard checks the home three times per idle limit. Sleep until after the first check that follows the limit.
+    // The guard checks the home three times per idle limit. Sleep until the idle limit has passed and one more check
+    // has run.
     let statement = format!("DO SLEEP({})", SHORT_IDLE_LIMIT.as_secs() * 4 / 3 + 1);
     quorum().run(&lock, |conn| Outcome::Ok(conn.batch_execute(&statement)?)).unwrap();
 }
@@ -190,8 +191,8 @@ fn pools_of_eight_connections_allow_eight_guards_and_refuse_a_ninth() {
 
 #[test]
 fn if_other_code_has_exhausted_the_homes_pool_a_section_waits_for_a_connection() {
-    /// A checkout from an exhausted pool times out after nine tenths of this limit. The home must report that within
-    /// the last tenth, or it counts as silent, so the limit has to be long.
+    /// A checkout from an exhausted pool times out after nine tenths of this limit. The home counts as silent unless
+    /// that timeout is reported within the last tenth, so the limit has to be long.
     const LONG_ANSWER_WITHIN: Duration = Duration::from_secs(30);
 
     let pools = urls(servers()).map(pool_to);

@@ -86,8 +86,8 @@ fn a_home_that_is_unreachable_for_less_than_the_idle_limit_does_not_end_the_sect
     let mut guard = quorum.acquire(&lock(&name).idle_limit(NEVER)).unwrap();
     let watch = guard.watch();
     let closure = guard.with_conn(|_| {
-        // One check of the home fails after `ATTEMPTS` interrupted statements. One more statement shows that the next
-        // check has begun, and therefore that the guard has handled the failure.
+        // A check of the home fails after `ATTEMPTS` interrupted statements. One more interrupted statement shows that
+        // the next check has begun, and therefore that the guard has handled the failure.
         proxy.interrupt(ATTEMPTS + 1, "IS_USED_LOCK(");
         wait_until("the check after the failed one", || proxy.interrupted() > ATTEMPTS || watch.is_lost());
     });
@@ -179,9 +179,9 @@ fn a_node_that_hung_during_the_acquire_is_acquired_later_on_another_connection()
     assert_free(servers(), &name);
 }
 
-/// A node that is acquired again becomes a member as soon as a majority has confirmed the lock, without waiting for its
-/// own periodic check. In this test, that check never becomes due, because the node's new session doesn't have the
-/// short `wait_timeout`.
+/// A node that is acquired again becomes a member as soon as a majority has confirmed the lock. The guard does not wait
+/// for that node's own periodic check. In this test, that check never becomes due, because the node's new session
+/// doesn't have the short `wait_timeout`.
 #[test]
 fn a_node_that_is_acquired_again_counts_for_the_majority_before_its_own_next_check() {
     let (pools, name) = (urls(servers()).map(pool_to), unique_name("acquired_again"));

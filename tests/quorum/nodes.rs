@@ -59,9 +59,9 @@ fn two_nodes_that_refuse_connections_cause_a_no_majority_error_without_a_lock_re
     let quorum =
         builder_for_urls([proxy.url(), &refusing, &refusing]).answer_within(Duration::from_secs(2)).build().unwrap();
     let name = unique_name("alone");
-    // The error must include the connection failures of `b` and `c`, even if the last attempt skipped those nodes. Node
-    // `a` must have connected, because otherwise it could not have received a request anyway. On a busy machine, any
-    // node may first be reported as silent instead, so retry.
+    // The error must include the connection failures of `b` and `c`, even if the last attempt skipped those nodes. The
+    // quorum must also have connected to `a`, or else the absence of lock requests on `a` would prove nothing. On a
+    // busy machine, any node may first be reported as silent instead, so retry.
     wait_until("`a` to connect, and the other nodes to be reported as failed", || {
         let outcome = quorum.run(&lock(&name).timeout(Duration::from_secs(1)), |_| Outcome::Ok(()));
         let error = outcome.expect_err("no majority");
@@ -124,8 +124,9 @@ fn a_silent_node_is_used_again_once_it_responds() {
     });
 }
 
-/// Runs `test` with a quorum that reaches node `b` through a proxy, and with a lock name. Each pool already has an idle
-/// connection, so partitioning the proxy makes `b` silent. Afterwards, this checks that the lock is free.
+/// Calls `test` with a quorum, a proxy and a lock name. The quorum reaches node `b` through the proxy. Each pool
+/// already has an idle connection, so partitioning the proxy makes `b` silent. After `test` returns, this function
+/// checks that the lock is free.
 fn with_proxy_to_b(test: impl FnOnce(&TestQuorum, &Proxy, &str)) {
     let proxy = Proxy::to(&servers()[1]);
     let [a, _, c] = urls(servers());

@@ -241,8 +241,8 @@ fn an_exhausted_pool_is_reported_and_its_node_is_not_marked_as_down() {
     let quorum_with_limit = |within| builder_for_pools(&pools).answer_within(within).build().unwrap();
     let guard = quorum_with_limit(PATIENCE).acquire(&lock(&unique_name("first"))).unwrap();
     let (second, mut reporting_quorum) = (lock(&unique_name("second")).timeout(Duration::ZERO), None);
-    // A worker has only the last tenth of the response time limit to report an exhausted pool. On a busy machine it may
-    // be too late, and the node is then reported as silent, so retry.
+    // A worker has only the last tenth of the response time limit to report an exhausted pool. On a busy machine, the
+    // worker may be too late, and its node then counts as silent. Retry in that case.
     wait_until("all nodes to be told as without a connection", || {
         let quorum = quorum_with_limit(ANSWER_WITHIN);
         let error = quorum.run(&second, |_| Outcome::Ok(())).expect_err("no connection");
@@ -263,7 +263,7 @@ fn a_node_does_not_count_as_silent_while_a_section_waits_on_its_only_connection(
     let name = unique_name("only_one");
     let _first = hold_on_first_node(servers(), &name);
     // During its wait of 16 seconds, the section probes the node three times. Each probe has only a tenth of the
-    // response time limit to report that the pool is exhausted. That may be too short on a busy machine, so retry.
+    // response time limit to report that the pool is exhausted. That time may be too short on a busy machine, so retry.
     wait_until("a section to wait for all of its time", || {
         let quorum = builder_for_pools(&pools).answer_within(Duration::from_secs(5)).build().unwrap();
         let outcome = quorum.run(&lock(&name).timeout(Duration::from_secs(16)), |_| Outcome::Ok(()));

@@ -32,8 +32,8 @@ impl DropPoint {
         }
     }
 
-    /// Runs `future` up to this drop point. If it hasn't completed by then, calls `before_drop`, drops the future and
-    /// returns `None`.
+    /// Runs `future` up to this drop point. If the future hasn't completed by then, calls `before_drop`, drops the
+    /// future and returns `None`.
     pub async fn apply<F: Future>(self, future: F, before_drop: impl FnOnce()) -> Option<F::Output> {
         let mut future = pin!(future);
         let ended = match self {

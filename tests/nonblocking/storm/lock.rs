@@ -1,4 +1,4 @@
-//! The locks that the stress tests compete for, and a check that no two sections hold one at the same time.
+//! Defines the locks that the stress tests compete for, and checks that no two sections hold the same lock at once.
 
 use std::sync::{
     Mutex,

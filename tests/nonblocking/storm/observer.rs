@@ -22,8 +22,8 @@ use testkit::common::{connect, number, process_list, wait_until};
 /// waiting session's connection is closed, and ending the session takes a little longer.
 const MAX_HELD_AFTER_DROP: Duration = Duration::from_secs(2);
 /// Roughly the number of samples that are taken during `MAX_HELD_AFTER_DROP`. A lock counts as held for too long only
-/// if it exceeds both limits. This allows for a busy server, which is slower both to end a session and to respond to
-/// the sampling query.
+/// if both that duration and this number of samples are exceeded. A busy server takes longer to end a session, but it
+/// also responds more slowly to the sampling query.
 const MAX_SAMPLES: u32 = 250;
 
 #[derive(QueryableByName)]
@@ -81,8 +81,8 @@ impl Observer {
 
 fn observe(names: &[String], dropped: &Dropped, stop: &AtomicBool) -> Duration {
     let (mut conn, query) = (connect(), holders_query(names));
-    // The key is a lock's index and the id of a dropped session that holds the lock. The value is the time since which
-    // the session has held it, and the number of samples that showed this.
+    // Tracks the locks that dropped sessions still hold. The key is the lock's index and the session's id. The value is
+    // the start of the hold, and the number of samples in which the session held the lock.
     let mut seen: HashMap<(i64, i64), (Instant, u32)> = HashMap::new();
     let mut longest = Duration::ZERO;
     let mut last_sampled_at = Instant::now();
@@ -90,8 +90,8 @@ fn observe(names: &[String], dropped: &Dropped, stop: &AtomicBool) -> Duration {
         let sampled_at = Instant::now();
         let holders = sql_query(&query).load::<Holder>(&mut conn).unwrap();
         let of_dropped = |Holder { lock, session }: Holder| {
-            // A session that was dropped while waiting may acquire its lock later. So count from the previous sample if
-            // that is later than the drop.
+            // A session that was dropped while waiting may acquire its lock later. So measure from the drop or from the
+            // previous sample, whichever is later.
             let since = dropped.0.lock().unwrap().get(&session?)?.max(&last_sampled_at).to_owned();
             let key = (lock, session?);
             let (since, samples) = seen.get(&key).copied().unwrap_or((since, 0));

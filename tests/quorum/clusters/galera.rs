@@ -18,8 +18,9 @@ use super::*;
 
 static CLUSTER: SharedCluster<Cluster> = SharedCluster::new(Cluster::start);
 
-/// Runs `test` on the shared Galera cluster, or skips it unless the server is the main MariaDB release. MySQL has no
-/// Galera. One MariaDB release is enough, and another release would need different commands to partition a node.
+/// Runs `test` on the shared Galera cluster if the server is the main MariaDB release, and skips the test otherwise.
+/// MySQL has no Galera. One MariaDB release is enough, and another release would need different commands to partition a
+/// node.
 fn on_galera(test: impl FnOnce(&mut Cluster)) {
     if Product::wanted() == Product::MariaDb {
         CLUSTER.with(test);
@@ -52,7 +53,7 @@ fn a_lock_survives_the_crash_of_a_node_and_only_the_statements_on_that_node_fail
             (quorum_of(&cluster.nodes), quorum_with_home(&cluster.nodes, "c"), unique_name("killed"));
         let table = create_replicated_table(&cluster.nodes, &cluster.nodes[0]);
         // A long idle limit makes periodic checks rare, so the guard won't notice the crash of its home before the test
-        // uses that connection.
+        // uses the guard's connection.
         let rarely_checked = lock(&unique_name("home_killed")).idle_limit(Duration::from_secs(600));
         let mut guard = on_third.acquire(&rarely_checked).unwrap();
         let section = quorum.run(&lock(&name), |conn| {

@@ -7,7 +7,7 @@ use super::history::{Event, Nanos, Outcome, Section, SectionId, sections};
 /// The time limits for acquiring and releasing the lock.
 #[derive(Debug, Clone, Copy)]
 pub struct Bounds {
-    /// How long after its timeout a section may still be waiting for the lock or an error.
+    /// How long after its timeout a section may take to acquire the lock or to fail.
     pub acquire: Duration,
     /// How long the release may take, measured from the end of the closure.
     pub release: Duration,
@@ -15,20 +15,22 @@ pub struct Bounds {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Violation {
-    /// Two sections ran at the same time, and both outcomes claim that the section was exclusive.
+    /// Two sections ran at the same time, although the outcome of each one guarantees exclusive access.
     Overlap {
         first: Section,
         second: Section,
     },
     LateAcquire(SectionId, Duration),
     LateRelease(SectionId, Duration),
-    /// The section's outcome is never expected in a storm, or contradicts whether its closure ran.
+    /// The section has an outcome that a storm should never produce, or the outcome is inconsistent with whether the
+    /// closure ran.
     Impossible(Section),
     Reported(String),
 }
 
 /// Finds each section that began before an earlier section had finished, and pairs it with the earlier section that
-/// finished last. Only sections whose outcome satisfies `is_exclusive` count, so unfinished sections are ignored.
+/// finished last. Considers only the sections whose outcome satisfies `is_exclusive`, and therefore ignores unfinished
+/// sections.
 pub fn overlaps(sections: &[Section], is_exclusive: impl Fn(Outcome) -> bool) -> Vec<(Section, Section)> {
     let interval = |section: &Section| {
         let counts = section.outcome().is_some_and(&is_exclusive);
@@ -114,8 +116,8 @@ impl FrozenPeriods {
         Self(all)
     }
 
-    /// Returns how long the section took to acquire the lock, by how much that exceeded its timeout, and how long its
-    /// release took. A step that never finished counts as zero.
+    /// Returns how long the section took to acquire the lock, by how much that time exceeded the timeout, and how long
+    /// the release took. A step that never finished counts as zero.
     fn times(&self, section: &Section) -> [Duration; 3] {
         let ended = section.ended.map(|(at, _)| at);
         let acquired = section.began.or(ended);

@@ -240,7 +240,7 @@ struct SectionBody<'a> {
 }
 
 impl SectionBody<'_> {
-    /// Runs `closure`, logs its start, and stores the time of its end, even if it panics.
+    /// Logs the start time, runs `closure`, and stores the end time even if `closure` panics.
     fn run_timed<T>(&self, closure: impl FnOnce() -> T) -> T {
         let began = now();
         self.log.write(&Event::Began { id: self.id, at: began });

@@ -39,8 +39,8 @@ use crate::fixture::*;
 /// The response time limit during a storm. Most suspensions of a server last longer, so suspended nodes time out.
 const STORM_ANSWER_WITHIN: Duration = Duration::from_millis(300);
 
-/// The extra time that the time limits allow for a busy machine, where each thread may have to wait for a CPU several
-/// times.
+/// The margin that is added to the time limits, because each thread may have to wait repeatedly for a CPU on a busy
+/// machine.
 const LOAD_MARGIN: Duration = Duration::from_secs(20);
 
 /// The time limits that the checker enforces. They are based on the limits that `Quorum` documents.
@@ -70,8 +70,8 @@ fn sections_that_return_ok_never_overlap_under_random_faults() {
     }
 }
 
-/// Injects faults until `ok` sections have returned `Ok`, at least one has returned `Lost`, and every kind of fault has
-/// occurred. If the last two conditions are still not met after `100 * ok` successful sections, the storm ends anyway.
+/// Injects faults until the number of successful sections reaches `ok`. The storm then continues until a section has
+/// returned `Lost` and every kind of fault has occurred, but it always ends after `100 * ok` successful sections.
 fn storm(ok: usize) -> Report {
     const MEAN_FAULT_INTERVAL: Duration = Duration::from_millis(200);
 

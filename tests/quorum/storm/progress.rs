@@ -14,7 +14,7 @@ pub struct Progress {
     pub ok: usize,
     pub lost: usize,
     last_ok: Nanos,
-    /// For each thread that is in a section, its latest event and the deadline for its next event.
+    /// Maps each thread that is in a section to the thread's latest event and the deadline for its next event.
     busy: HashMap<Thread, (Event, Nanos)>,
 }
 

@@ -97,8 +97,8 @@ impl Scenario {
         Phase::AcquiringSlots
     }
 
-    /// Releases one lock, in the reverse of the locking order. If the session holds no more locks, the client ends with
-    /// `end`.
+    /// Releases one lock, in the reverse of the locking order. If the session holds no more locks, the client finishes
+    /// with the result `end`.
     fn release(&self, state: &mut State, client: Client, end: End) -> Phase {
         let mut locks = self.locking_order(client).into_iter().rev().chain([TURNSTILE]);
         let Some(lock) = locks.find(|lock| state.server.holds(client, *lock)) else { return Phase::Ended(end) };
@@ -119,7 +119,7 @@ impl Scenario {
         state.has_all_slots(self, client) && (!turnstile || state.server.holds(client, TURNSTILE))
     }
 
-    /// Decides what to do about the locks that the session holds, after a statement was interrupted.
+    /// After a statement was interrupted, decides what to do about the locks that the session holds.
     fn after_query(&self, state: &mut State, client: Client, interrupted: Interrupted) -> Phase {
         let holds_any = state.server.last_held(client).is_some();
         match interrupted {

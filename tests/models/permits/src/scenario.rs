@@ -40,19 +40,20 @@ pub enum Flaw {
     ExclusiveWithoutTurnstile,
     InterruptedMeansNotHeld,
     InterruptedReentryReleases,
-    /// A section that holds a permit and requests exclusive access waits for the turnstile before it is refused.
+    /// When a section that holds a permit requests exclusive access, the request is refused only after a wait for the
+    /// turnstile.
     UpgradeWaits,
     DeadSessionEndsOk,
 }
 
 impl Scenario {
-    /// Creates a scenario without faults in which all clients agree on the number of slots.
+    /// Creates a fault-free scenario in which all clients agree on the number of slots.
     pub fn new(slots: usize, wants: &[Wants]) -> Self {
         Self::of_programs(wants.iter().map(|wants| Request { wants: *wants, slots }).collect())
     }
 
-    /// Creates a scenario without faults in which clients may disagree on the number of slots. The bound is the largest
-    /// of those numbers.
+    /// Creates a fault-free scenario in which clients may disagree on the number of slots. The bound is the largest of
+    /// those numbers.
     pub fn of_programs(clients: Vec<Request>) -> Self {
         let bound = clients.iter().map(|client| client.slots).max().unwrap();
         Self { clients, bound, faults: 0, deadlines: false, reentries: 0, endless: false, flaw: None }

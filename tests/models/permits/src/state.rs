@@ -38,12 +38,13 @@ pub enum Phase {
     Releasing,
     /// The client is querying which locks its session holds, because a statement was interrupted.
     Querying(Interrupted),
-    /// The client is releasing any locks that its session holds, one by one, and will then end with this result.
+    /// The client is releasing any locks that its session holds, one by one, and will then finish with the given
+    /// result.
     Cleaning(End),
     Ended(End),
 }
 
-/// The statement that a `KILL QUERY` interrupted. It may have taken effect fully, partly, or not at all.
+/// The statement that a `KILL QUERY` interrupted. The statement may have taken effect fully, partly, or not at all.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub enum Interrupted {
     /// The client's first statement. If the session now holds a lock, the client can't tell whether this statement or
@@ -74,8 +75,8 @@ pub struct History {
     pub line: Vec<Waiter>,
     /// Whether a client got all its slots before another client that had come earlier.
     pub was_overtaken: bool,
-    /// The sets of clients whose sections overlapped in excess of the bound. The sections in such a set must not all
-    /// end as `Ok`.
+    /// The sets of clients whose sections overlapped in excess of the bound. In each set, at least one section must
+    /// not end as `Ok`.
     pub overlaps: BTreeSet<Vec<Client>>,
 }
 

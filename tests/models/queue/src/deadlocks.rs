@@ -85,7 +85,7 @@ fn waiting_for_a_detached_turn_is_not_a_deadlock() {
         turn.detach();
         let new_owner = harness.spawn(move |_| drop(turn));
         // `other` may own the turn for key 1 while it waits for the detached turn. The main thread then waits for
-        // `other`, which must not count as a deadlock.
+        // `other`. The queue must not report that wait as a deadlock.
         let other = harness.spawn(|harness| nested_sections(harness, 1, 0));
         let result = harness.section(1, Never);
         new_owner.join().unwrap();

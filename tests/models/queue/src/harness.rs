@@ -35,8 +35,8 @@ impl From<NoTurn> for TurnResult {
     }
 }
 
-/// The state of one run. Loom runs all of its threads on one OS thread, so `Rc` and `Cell` are safe for the data that
-/// loom need not check.
+/// The state of one run. Loom executes all simulated threads on one OS thread, so data that loom doesn't need to check
+/// can safely use `Rc` and `Cell`.
 pub(crate) struct Harness {
     pub(crate) queue: Queue<usize, Held>,
     /// For each key, whether the server has granted its lock. Loom's cell panics if the queue fails to order two
@@ -169,8 +169,8 @@ impl Harness {
         true
     }
 
-    /// Ends a turn, and passes the lock to the next waiter if that waiter accepts it. Returns the result of `can_pass`,
-    /// and whether `pass` succeeded.
+    /// Ends a turn, and passes the lock to the next waiter if that waiter accepts a hand-off. Returns the result of
+    /// `can_pass`, and whether `pass` succeeded.
     pub(crate) fn hand_off(&self, turn: Turn<usize, Held>, held: Held) -> (bool, bool) {
         let can_pass = turn.can_pass();
         match turn.pass(held) {

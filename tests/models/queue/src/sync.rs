@@ -32,7 +32,7 @@ impl<T> Mutex<T> {
     }
 }
 
-/// Loom's guard, together with its mutex so that `wait` can unlock and relock it.
+/// Wraps loom's guard, and also stores the mutex so that `wait` can unlock and relock that mutex.
 pub(crate) struct MutexGuard<'m, T> {
     mutex: &'m Mutex<T>,
     guard: loom::sync::MutexGuard<'m, T>,

@@ -79,8 +79,8 @@ pub enum Pending {
     Command(Command),
     /// The client has not yet received this response.
     Response(Response),
-    /// A ping that was sent at this time found that the session holds the lock. The client has not yet received the
-    /// response.
+    /// A ping found that the session holds the lock. The `Tick` is the time at which the ping was sent. The client has
+    /// not yet received the response.
     Holds(Tick),
 }
 
@@ -121,8 +121,8 @@ impl Process {
         self.membership.as_ref().map_or(self.protocol.held(), Membership::members)
     }
 
-    /// Returns whether the closure is running, and a node that is not a member may hold the lock or be about to acquire
-    /// it.
+    /// Returns whether a node that is not a member may hold the lock or be about to acquire it. Always returns `false`
+    /// unless the closure is running.
     pub fn has_joining_node(&self) -> bool {
         let Some(membership) = &self.membership else { return false };
         let is_known =

@@ -25,17 +25,19 @@ pub enum ClientEvent {
     Execute(Command, usize),
     Receive(Response, usize),
     DeadlinePasses(usize),
-    /// The client treats the node as failed, and detaches its session. This counts as a fault if the session is alive
-    /// or the connection attempt could have succeeded.
+    /// The client treats the node as failed, and detaches the session on that node. This event counts as a fault if the
+    /// session is alive, or if the connection attempt could have succeeded.
     FailNode(usize),
-    /// While the closure runs, the client tries to acquire the lock on a node that is not a member, with a new session.
+    /// While the closure runs, the client opens a new session on a node that is not a member, and tries to acquire the
+    /// lock there.
     Join(usize),
-    /// The client removes a member that has been silent for too long, but keeps the session and may ping it again.
+    /// The client removes a member that has been silent for too long. The client keeps the session on that node, and
+    /// may ping the node again.
     FallSilent(usize),
     /// The server responds that the session holds the lock.
     Ping(usize),
     ReceivePing(Tick, usize),
-    /// The closure returns. The value is the node on which it left a transaction open, if any.
+    /// The closure returns. The value is the node on which the closure left a transaction open, if any.
     Finish(Option<usize>),
     SkipResponses,
     Kill(usize),
@@ -252,8 +254,8 @@ impl Scenario {
     }
 }
 
-/// Returns whether the client could notice a failure of the node now. The client notices it through a pending command,
-/// or through its periodic pings. It pings the nodes that it holds and, during a section, every node on which it has a
+/// Returns whether the client could notice a failure of the node now. A failure shows up in a pending command or in a
+/// periodic ping. The client pings the nodes that it holds. During a section, it pings every node on which it has a
 /// session.
 fn may_fail_node(client: &Process, node: usize) -> bool {
     let link = client.links[node];

@@ -1,5 +1,5 @@
-//! Tests that the checker finds each deliberate flaw, whether it is in the quorum's rules or in the code that carries
-//! out the protocol's commands.
+//! Tests that the checker finds each deliberate flaw. A flaw is either in the quorum's rules, or in the code that
+//! carries out the protocol's commands.
 
 use std::collections::BTreeSet;
 
@@ -75,8 +75,8 @@ fn counting_an_unconfirmed_candidate_lets_sections_overlap() {
     }
 }
 
-/// A node's detached session acquires the lock late, while the node is a member through a newer session. That grant
-/// must not count as a confirmation from the newer session.
+/// A node is a member because a new session has acquired the lock there. An older, detached session on that node then
+/// acquires the lock. That late grant must not count as a confirmation from the new session.
 #[test]
 fn treating_a_grant_as_a_members_confirmation_lets_sections_overlap() {
     let flaw = Some(Flaw::GrantConfirmsMember);

@@ -13,14 +13,14 @@ pub type Server = usize;
 pub struct Scenario {
     /// The configured nodes of each client, in the order in which that client acquires them.
     pub clients: Vec<Vec<Server>>,
-    /// The index, in each client's list of nodes, of the node that every majority must include.
+    /// The node that every majority must include. The value is an index into each client's list of nodes.
     pub required: Option<usize>,
     /// The maximum number of attempts per client.
     pub attempts: u8,
     /// The maximum number of faults in a run. Each fault is one of `kinds`, and may happen at any moment.
     pub faults: u8,
     pub kinds: &'static [Fault],
-    /// The maximum number of times, over all clients, that a client tries to acquire another node during its section.
+    /// The maximum number of attempts to acquire another node during a section. All clients share this limit.
     pub joins: u8,
     /// Whether a wait for the lock may time out, which can then happen at any moment.
     pub deadlines: bool,
@@ -69,24 +69,25 @@ pub enum Flaw {
     CandidateCountsAtOnce,
     /// Queries that were sent before a candidate's grant count as confirmations for that candidate.
     OldResponsesProve,
-    /// A grant on a node counts as a confirmation that the member on that node holds its lock, even if the grant went
-    /// to a different session.
+    /// When a member node grants the lock, the grant counts as a confirmation that the member's session still holds the
+    /// lock, even if the grant went to a different session.
     GrantConfirmsMember,
     /// A member that could not be queried counts as having confirmed its lock.
     UnqueriedMemberConfirms,
-    /// During the release, a new session replaces a member's dead session, and its release counts as that member's.
+    /// During the release, a new session replaces a member's dead session. The new session releases the lock, and that
+    /// counts as the member's release.
     JoinsAtTheEnd,
     /// The client does not check that a node's name still leads to the same server.
     AnyServerIsTheNode,
 }
 
 impl Scenario {
-    /// Creates a scenario without faults in which all clients have the same nodes.
+    /// Creates a fault-free scenario in which all clients have the same nodes.
     pub fn new(clients: usize, nodes: usize) -> Self {
         Self::of(vec![(0..nodes).collect(); clients])
     }
 
-    /// Creates a scenario without faults from each client's list of nodes.
+    /// Creates a fault-free scenario from each client's list of nodes.
     pub fn of(clients: Vec<Vec<Server>>) -> Self {
         Self {
             clients,

@@ -37,8 +37,8 @@ impl State {
                     _ => Response::Busy,
                 }
             }
-            // This is reachable only with `Flaw::ReleaseOfAnyLock`, where another session's lock passes for the
-            // client's.
+            // This arm is reachable only with `Flaw::ReleaseOfAnyLock`, which mistakes another session's lock for the
+            // client's lock.
             Session::None | Session::Dead => Response::Done,
         };
         self.clients[client].links[node].command = Pending::Response(response);
