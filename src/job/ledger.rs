@@ -97,8 +97,9 @@ pub(super) async fn commit_success<D: Driver<C>, C>(conn: &mut C, rows: Rows<'_>
     let Err(first) = commit::<D, C>(conn).await else { return Ok(()) };
     D::clear_cache(conn);
     // A second `COMMIT` that succeeds proves nothing, because it may have had nothing to commit. The first `COMMIT` may
-    // have taken effect despite its error, or the transaction may have been rolled back. A rollback happens when a
-    // commit is killed while it waits for a backup. So read the ledger afterwards to see whether the end was recorded.
+    // have taken effect despite its error, or the transaction may have been rolled back. The server can roll back, for
+    // example, if a commit is killed while it waits for a backup. So read the ledger afterwards to see whether the end
+    // was recorded.
     if commit_with_retry::<D, C>(conn).await.is_err() {
         return Err(first);
     }

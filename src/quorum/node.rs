@@ -239,8 +239,8 @@ where
     }
 }
 
-/// Runs `query` on `conn`. If `query` returns `None`, the connection may be dead, so this makes the pool close it.
-/// Otherwise, a pool that does not test connections at checkout would hand it out again and again.
+/// Runs `query` on `conn`. If `query` returns `None`, the connection may be dead, so this makes the pool close it. If
+/// the connection stayed open, a pool that does not test connections at checkout would hand it out again and again.
 fn query_or_discard<C: AnyConnection, T>(mut conn: C, query: impl FnOnce(&mut C) -> Option<T>) -> Option<T> {
     let response = query(&mut conn);
     if response.is_none() {

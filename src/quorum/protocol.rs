@@ -155,9 +155,9 @@ impl Protocol {
     /// While the lock is being released, stops waiting for slow nodes if their confirmations are not needed. Returns
     /// the next step, or `None` if the caller must keep waiting.
     ///
-    /// The lock on the lowest node is normally released last. If that node's confirmation would complete a majority, it
-    /// is released without waiting for the other nodes. Once a majority has confirmed, the whole release ends early. A
-    /// skipped response still counts if it arrives before the release ends.
+    /// The lock on the lowest node is normally released last. If that node's confirmation would complete a majority,
+    /// that lock is released without waiting for the other nodes. Once a majority has confirmed, the whole release ends
+    /// early. A skipped response still counts if it arrives before the release ends.
     pub fn skip_unneeded_responses(&mut self) -> Option<Step> {
         match self.phase {
             Phase::ReleasingOthers if self.rules.is_enough(self.confirmed | self.first_held()) => {
@@ -239,7 +239,7 @@ impl Protocol {
     /// aborts the attempt if no node is busy.
     ///
     /// Two clients may each hold some of the nodes. To avoid a deadlock, a client must not wait for a node while it
-    /// holds a higher node, so this releases the nodes above the busy node.
+    /// holds a higher node, so this releases the lock on the nodes above the busy node.
     fn back_off(&mut self) -> Step {
         if self.rules.is_enough(self.held) {
             return self.work();

@@ -240,8 +240,8 @@ impl LockTracker {
                 let checked = self.check_session::<D, C>(conn, self.held, session);
                 if checked.is_err() {
                     // A proxy has sent the request to another session, which acquired the lock, so kill that session.
-                    // If the kill fails, that session may still end when this connection is closed. This connection is
-                    // already marked as broken.
+                    // If the kill fails, that session may still end when this connection is closed. `check_session` has
+                    // already marked this connection as broken.
                     let _ = kill_holder::<D, C>(conn, session, &name).await;
                 }
                 checked

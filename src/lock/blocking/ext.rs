@@ -140,7 +140,7 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     /// `COMMIT`.
     ///
     /// If this method returns [`Lost`](NamedLockError::Lost), **the transaction has already been committed**, so a
-    /// retry would write the data twice. See
+    /// retry would write the data twice. The exception is a `Lost` that `work` itself has returned. See
     /// [what is written after an error](crate::docs::transactions#what-is-written-after-an-error).
     fn with_named_lock_transaction<T, E, F>(
         &mut self,

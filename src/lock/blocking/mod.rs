@@ -183,7 +183,7 @@ impl NamedLock {
     /// Returns the same errors as [`run`](Self::run), and also Diesel's errors from `BEGIN` and `COMMIT`.
     ///
     /// If this method returns [`Lost`](NamedLockError::Lost), **the transaction has already been committed**, so a
-    /// retry would write the data twice. See
+    /// retry would write the data twice. The exception is a `Lost` that `work` itself has returned. See
     /// [what is written after an error](crate::docs::transactions#what-is-written-after-an-error).
     pub fn run_transaction<C, T, E, F>(&self, conn: &mut C, work: F) -> Result<T, E>
     where

@@ -224,7 +224,7 @@ where
     /// `COMMIT`.
     ///
     /// If this method returns [`Lost`](NamedLockError::Lost), **the transaction has already been committed**, so a
-    /// retry would write the data twice. See
+    /// retry would write the data twice. The exception is a `Lost` that `work` itself has returned. See
     /// [what is written after an error](crate::docs::transactions#what-is-written-after-an-error).
     pub fn with_named_lock_transaction<T, E, F>(
         &self,
@@ -289,7 +289,7 @@ where
     /// Returns the errors of [`run`](Self::run), and Diesel's own errors from `BEGIN` and `COMMIT`.
     ///
     /// If this method returns [`Lost`](NamedLockError::Lost), **the transaction has already been committed**, so a
-    /// retry would write the data twice. See
+    /// retry would write the data twice. The exception is a `Lost` that `work` itself has returned. See
     /// [what is written after an error](crate::docs::transactions#what-is-written-after-an-error).
     pub fn run_transaction<T, E, F>(&self, lock: &NamedLock, work: F) -> Result<T, E>
     where

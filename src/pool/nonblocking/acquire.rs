@@ -1,4 +1,4 @@
-//! Acquires a lock so that the wait can continue even if the caller is cancelled.
+//! Acquires a lock in a way that lets the wait continue even if the caller is cancelled.
 //!
 //! Cancelling a wait on the server means closing its connection, and the session keeps waiting on the server for a
 //! while afterwards. So if the caller's future is dropped while another caller is queued, a background task takes over
@@ -34,8 +34,8 @@ use crate::{
 };
 
 /// When a background task continues a cancelled caller's wait, it checks at this interval whether another caller still
-/// wants the lock. A wait for several locks or permits always ends after the first interval, because the wait could
-/// block a caller that needs only some of those locks or permits.
+/// wants the lock. A wait for several locks or for several permits always ends after the first interval, because
+/// the wait could block a caller that needs only some of those locks or permits.
 const INHERITED_WAIT_INTERVAL: Duration = Duration::from_millis(500);
 
 type Acquired<C> = Result<ActiveSection<Owned<C>>, AcquireFailure<Owned<C>>>;

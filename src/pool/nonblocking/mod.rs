@@ -190,7 +190,7 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> NamedLockPool<P, DB> {
     /// `COMMIT`.
     ///
     /// If this method returns [`Lost`](NamedLockError::Lost), **the transaction has already been committed**, so a
-    /// retry would write the data twice. See
+    /// retry would write the data twice. The exception is a `Lost` that `work` itself has returned. See
     /// [what is written after an error](crate::docs::transactions#what-is-written-after-an-error).
     pub fn with_named_lock_transaction<'a, T, E, F>(
         &self,
@@ -258,7 +258,7 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> NamedLockPool<P, DB> {
     /// Returns the errors of [`run`](Self::run), and Diesel's own errors from `BEGIN` and `COMMIT`.
     ///
     /// If this method returns [`Lost`](NamedLockError::Lost), **the transaction has already been committed**, so a
-    /// retry would write the data twice. See
+    /// retry would write the data twice. The exception is a `Lost` that `work` itself has returned. See
     /// [what is written after an error](crate::docs::transactions#what-is-written-after-an-error).
     pub fn run_transaction<'a, T, E, F>(&self, lock: &NamedLock, work: F) -> impl Future<Output = Result<T, E>> + Send
     where

@@ -38,7 +38,7 @@ pub async fn session(conn: &mut AsyncMysqlConnection) -> QueryResult<Session> {
 }
 
 /// Returns whether the server is now read-only. This check runs with each heartbeat, so it omits MariaDB's
-/// `innodb_read_only`. `innodb_read_only` changes only with a restart, and querying it would fill the slow query log.
+/// `innodb_read_only`. That variable changes only with a restart, and querying it would fill the slow query log.
 pub async fn has_become_read_only(conn: &mut AsyncMysqlConnection) -> QueryResult<bool> {
     let query =
         "SELECT CAST(@@GLOBAL.read_only AS CHAR) NOT IN ('0', 'OFF') /*!50700 OR @@GLOBAL.innodb_read_only */ LIMIT 1";

@@ -23,7 +23,7 @@ use crate::{exit_status, failure::Failure, output::spawn_print_stderr};
 const POLL: Duration = Duration::from_millis(250);
 
 /// How long we wait for the launcher process to report a signal. The wait is needed because a signal such as Ctrl-C
-/// reaches the command directly, before the report reaches us.
+/// reaches the command directly, and may end the command before the report reaches us.
 const SIGNAL_DELAY: Duration = Duration::from_millis(250);
 
 /// If the command keeps running for this long after a SIGHUP and then exits with 0, we assume that it treated the

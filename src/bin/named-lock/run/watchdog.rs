@@ -71,7 +71,7 @@ impl Watchdog<'_> {
     }
 
     /// Completes when probes show that the server no longer has our waiting session. The probes use separate
-    /// connections, because the waiting session would, if interrupted, lose its place in the server's queue.
+    /// connections, because the waiting session would lose its place in the server's queue if we interrupted it.
     ///
     /// A probe that gets no response does not count as a failure, because a proxy at its connection limit looks the
     /// same as a dead server. To detect a dead server, we rely on TCP keepalive on the waiting connection.
