@@ -38,8 +38,8 @@ type Outcome<T> = Result<T, NamedLockError>;
 /// The idle limit for these tests. It is several seconds long, because a thread on a busy machine may stall for
 /// seconds, and such a stall must not end the thread's session.
 const IDLE_LIMIT: Duration = Duration::from_secs(5);
-/// The extra time that the server may need to end a session after the idle limit, especially on a busy machine. This
-/// margin is too short for a test to pass through the server's default timeouts, which are at least 30 seconds.
+/// The extra time that the server may need to end a session after the idle limit, especially on a busy machine. The
+/// server's default timeouts are at least 30 seconds, so they expire too late to make a test pass by accident.
 const MARGIN: Duration = Duration::from_secs(10);
 
 fn limit(duration: Duration) -> IdleLimit {

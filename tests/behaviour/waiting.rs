@@ -186,7 +186,7 @@ fn the_connection_stays_usable_after_a_timeout() {
 }
 
 /// On MySQL, a lock may be granted at the very moment when the acquire statement hits its time limit. The statement
-/// then fails although the session holds the lock. To provoke this race, the waiters' timeouts are about as long as
+/// may then fail although the session holds the lock. To provoke this race, the waiters' timeouts are about as long as
 /// their time in the queue.
 #[test]
 fn a_lock_granted_at_the_very_moment_of_the_timeout_is_not_leaked() {

@@ -87,7 +87,8 @@ mod slow {
         fs::write(&file, "new\n").unwrap();
         proxy.close();
         run.stderr.wait_for("retrying");
-        // The run opens a new connection for each "held for" message, so a new message shows that it can still log in.
+        // The run opens a new connection for each "held for" message, as it does for a probe. A new message therefore
+        // shows that the run can still log in.
         let reports = || run.stderr.to_string().matches("held for").count();
         let before = reports();
         wait_until("a report with the old password", || reports() > before);

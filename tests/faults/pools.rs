@@ -1,5 +1,5 @@
-//! Scenarios for pools that make recovery harder. One pool has only a single connection, another doesn't test
-//! connections at checkout, and a third doesn't close the connections that it removes.
+//! Scenarios for pools that make recovery harder. Each pool has only one connection. In addition, some pools don't
+//! test connections at checkout, and one doesn't close the connections that it removes.
 
 use std::{
     sync::{Arc, Mutex},

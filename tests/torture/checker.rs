@@ -7,9 +7,9 @@
 //! that they held the lock to the end.
 //!
 //! To cover permits and shared locks, each lock has a *capacity* and each section has a *weight*. The capacity is the
-//! lock's number of permits, or 1 for an ordinary lock. A section with permits weighs as many permits as it holds. An
-//! exclusive section weighs the whole capacity, and any other section weighs 1. The total weight of concurrent sections
-//! must not exceed the capacity.
+//! lock's number of permits, or 1 for an ordinary lock. A shared lock has the capacity `SharedLock::MAX_SHARED`. A
+//! section with permits weighs as many permits as it holds. An exclusive section weighs the whole capacity, and any
+//! other section weighs 1. The total weight of concurrent sections must not exceed the capacity.
 
 use std::{
     collections::{BTreeMap, HashMap},

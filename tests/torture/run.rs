@@ -98,8 +98,8 @@ pub fn run(server: &Server, settings: &Settings) -> Result<Summary, Box<dyn Erro
     })
 }
 
-/// Returns the options for one worker. The workers differ in their transport, their use of `NamedLockPool`, and their
-/// checkout test.
+/// Returns the options for one worker. The workers differ in their transport and in their use of `NamedLockPool`.
+/// Only some of them test connections at checkout.
 fn worker_options(server: &Server, settings: &Settings, process: u8) -> WorkerOptions {
     let url = if process.is_multiple_of(2) { server.url() } else { server.tcp_url() };
     let lock_pool_threads = match (settings.locking, process % 4) {

@@ -57,7 +57,7 @@ pub struct TaskPlan {
 
 #[derive(Debug, Clone, Copy)]
 pub enum DropPoint {
-    /// Drops the future when it returns `Poll::Pending` for the nth time, counting from 0.
+    /// Lets the future return `Poll::Pending` this many times, and drops it the next time that it is pending.
     Wait(u32),
     After(Duration),
 }

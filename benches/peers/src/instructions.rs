@@ -18,8 +18,8 @@ use crate::{
 const FEW: u64 = 100;
 const MANY: u64 = 600;
 
-/// The label of each origin. For async sections, "client library" means mysql_async, and tokio counts as part of Rust's
-/// standard library.
+/// The label of each origin. For async sections, "client library" means mysql_async, and tokio counts as part of
+/// "Rust's library".
 const PARTS: [(Origin, &str); 6] = [
     (Origin::Ours, "this crate"),
     (Origin::Diesel, "Diesel"),

@@ -22,8 +22,8 @@ use testkit::common::{connect, number, process_list, wait_until};
 /// waiting session's connection is closed, and ending the session takes a little longer.
 const MAX_HELD_AFTER_DROP: Duration = Duration::from_secs(2);
 /// Roughly the number of samples that are taken during `MAX_HELD_AFTER_DROP`. A lock counts as held for too long only
-/// if both that duration and this number of samples are exceeded. A busy server takes longer to end a session, but it
-/// also responds more slowly to the sampling query.
+/// if both that duration and this number of samples are exceeded. The number of samples gives a busy server more time
+/// to end a session, because such a server also responds more slowly to the sampling query.
 const MAX_SAMPLES: u32 = 250;
 
 #[derive(QueryableByName)]

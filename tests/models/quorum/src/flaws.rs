@@ -75,8 +75,8 @@ fn counting_an_unconfirmed_candidate_lets_sections_overlap() {
     }
 }
 
-/// A node is a member because a new session has acquired the lock there. An older, detached session on that node then
-/// acquires the lock. That late grant must not count as a confirmation from the new session.
+/// A node still counts as a member, although the client's new session there has lost the lock. An older, detached
+/// session on that node then acquires the lock. That late grant must not count as a confirmation from the new session.
 #[test]
 fn treating_a_grant_as_a_members_confirmation_lets_sections_overlap() {
     let flaw = Some(Flaw::GrantConfirmsMember);

@@ -5,12 +5,11 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-/// The maximum length of the path in which a server's folder is created. The path of a Unix socket is limited to 107
-/// bytes, and must also include the names of that folder and of the socket.
-const LONGEST_PARENT: usize = 70;
-
 /// The maximum length of the path of the parent folder, in which a server's folder is created. The path of a Unix
 /// socket is limited to 107 bytes, and needs room for the names of the server's folder and of the socket.
+const LONGEST_PARENT: usize = 70;
+
+/// A server's temporary folder, which other users can't read.
 ///
 /// The path is used in a socket address, a URL and command lines, so it must be short and free of special characters.
 pub(crate) struct Folder {

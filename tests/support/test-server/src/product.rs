@@ -46,6 +46,7 @@ impl Product {
         }
     }
 
+    /// Returns whether this is any release of MariaDB.
     pub fn is_mariadb(self) -> bool {
         matches!(self, Product::MariaDb | Product::MariaDb10_5 | Product::MariaDb11_8)
     }

@@ -11,7 +11,7 @@ use crate::product::Product;
 use crate::supervisor::Supervisor;
 use crate::{data_cache, mariadb, mysql};
 
-/// The time limit for starting a server. This normally takes a second, but has taken more than a minute at a load
+/// The time limit for starting a server. A start normally takes a second, but has taken more than a minute at a load
 /// average of 40.
 const START_LIMIT: Duration = Duration::from_secs(600);
 

@@ -11,8 +11,8 @@ use std::{io, thread};
 use crate::commands::Commands;
 use crate::folder::Folder;
 
-/// The time limit for initializing a data folder. This normally takes seconds, but has taken more than two minutes at a
-/// load average of 50.
+/// The time limit for initializing a data folder. Initialization normally takes seconds, but has taken more than two
+/// minutes at a load average of 50.
 const INIT_LIMIT: Duration = Duration::from_secs(600);
 
 /// A small shell process that owns one server and its folder.

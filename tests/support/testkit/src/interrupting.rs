@@ -107,7 +107,7 @@ impl InterruptingProxy {
     }
 
     /// Makes the next `times` matching writes succeed without changing a row. A write matches if its SQL contains
-    /// `sql`. This imitates MariaDB 11.8, which may report success for an interrupted write.
+    /// `sql`. This imitates MariaDB 11.8, which may report success with no changed rows for an interrupted write.
     pub fn interrupt_silently(&self, times: u32, sql: &str) {
         self.start(times, sql, Effect::FindsNoRow);
     }
