@@ -1,5 +1,5 @@
 //! Six processes start at the same moment, and each tries to migrate the same empty database. The example does this
-//! twice: first with Diesel's own method, and then with the method that takes a lock.
+//! twice: first with Diesel's `run_pending_migrations`, and then with this crate's `run_pending_migrations_locked`.
 //!
 //! `examples/run migration_guard` runs this example on a private server, or on the server at `DATABASE_URL` if that is
 //! set.
@@ -31,8 +31,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
 }
 
-/// The application's code, which each process runs. Diesel's own method may leave a migration's settings in the
-/// session, so the connection is not used afterwards.
+/// The application's code, which each process runs. Diesel's `run_pending_migrations` may leave a migration's settings
+/// in the session, so the connection is not used afterwards.
 fn migrate(mode: &str, start: Duration) -> Result<(), Box<dyn Error>> {
     let mut conn = MysqlConnection::establish(&env::var("DATABASE_URL")?)?;
     thread::sleep(start.saturating_sub(now()?));
