@@ -102,7 +102,8 @@ fn queries(conn: &mut Conn) -> i64 {
 }
 
 /// Hands off the lock `hand_offs` times on one session. Splits the hand-offs into batches of `stride`, and returns how
-/// many statements each batch took. The closures send nothing, except to read the session's counter between batches.
+/// many statements each batch took. The sections send no statements of their own, apart from reading the session's
+/// counter between batches.
 pub fn round_trips_of_hand_offs(locks: &Locks, name: &LockName, hand_offs: usize, stride: usize) -> Vec<i64> {
     warm_up(locks, name);
     let sample = |conn: &mut Conn| (id(conn), queries(conn));

@@ -117,7 +117,7 @@ impl Observer {
     /// Returns whether the session holds a lock after an acquire that got no clear response. The crate then can't tell
     /// whether an outer section had already acquired that lock.
     ///
-    /// When a permit is acquired, only the first statement can leave the crate in doubt about an outer section. A clear
+    /// Acquiring a permit can take several statements, and only the first one can cause this uncertainty. A clear
     /// response to that statement shows which locks the session held before.
     ///
     /// After an unclear response, the crate sends a follow-up query. This function returns `true` only if that query

@@ -75,8 +75,8 @@ impl Scenario {
         Phase::Reentering
     }
 
-    /// Finishes an `Enter` statement or a poll after it has tried the slots. If the client has enough slots, it
-    /// releases the turnstile in one step, and begins its section in the next.
+    /// Takes the step that follows a try of the slots, whether by an `Enter` statement or by a poll. A client that has
+    /// enough slots releases the turnstile in one step, and begins its section in the next.
     fn finish_poll(&self, state: &mut State, client: Client) -> Phase {
         let early = usize::from(self.has(Flaw::TurnstileReleasedBeforeLastSlot));
         let may_pass = state.server.slots_held(client) + early >= self.needs(client);
