@@ -96,8 +96,8 @@ impl SingletonJob {
         self.run_with(conn, |conn, _| work(conn))
     }
 
-    /// Runs the job like [`run`](Self::run), and also passes `work` a [`JobRun`] with the period or key and the attempt
-    /// number.
+    /// Runs the job like [`run`](Self::run), and also passes `work` a [`JobRun`] that contains the run's attempt
+    /// number, and its period or key if it has one.
     ///
     /// [The guide](crate::docs::jobs#keys) has an example.
     ///
@@ -220,7 +220,8 @@ impl SingletonJob {
         ready(self.last_run::<Blocking, C>(conn))
     }
 
-    /// Returns the job's keys that are [given up](JobStatus::given_up), sorted by their bytes.
+    /// Returns the job's keys that are [given up](JobStatus::given_up), which means that all allowed attempts for them
+    /// have been made without success. The keys are sorted by their bytes.
     ///
     /// The server has to read all keys of the job to find them. In other respects, this method behaves like
     /// [`status`](Self::status). [The guide](crate::docs::jobs#monitoring) has an example.
@@ -245,7 +246,7 @@ impl SingletonJob {
     }
 
     /// Makes the job or its key due again, so that it can run and succeed one more time. The count of attempts starts
-    /// again, so the job or key is no longer given up. The rest of the status does not change.
+    /// again, so the job or key is no longer [given up](JobStatus::given_up). The rest of the status does not change.
     ///
     /// This method does not acquire the lock. A run in progress continues, and the job is due when that run has ended.
     /// Processes that use version 0.1 of this crate ignore the change.

@@ -193,7 +193,8 @@ pub enum JobError {
         holder: Option<Box<SessionInfo>>,
     },
 
-    /// The period, key or interval has used all of its attempts without success. The closure has not run in this call.
+    /// The job is given up: all the attempts that are allowed for its current period, key or interval have been made
+    /// without success. The closure has not run in this call.
     ///
     /// This error is returned only by a job with [`fail_if_given_up`](super::SingletonJob::fail_if_given_up). Other
     /// jobs return [`NotDue`](super::JobOutcome::NotDue) instead, and log the error at `warn` level.
@@ -210,7 +211,7 @@ pub enum JobError {
         key: Option<String>,
         /// The number of runs that failed or were abandoned.
         attempts: u64,
-        /// When the next period or interval is due, by the server's clock. `None` for a key.
+        /// When the job is due again for its next period or interval, by the server's clock. `None` for a key.
         next: Option<SystemTime>,
     },
 }

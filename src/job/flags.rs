@@ -15,10 +15,10 @@ pub(super) const UNIT: u64 = 1_000_000_000_000_000;
 pub(super) struct RunFlags {
     pub(super) is_for_key: bool,
     pub(super) is_for_period: bool,
-    /// Whether the period, key or interval is given up if this run fails.
+    /// Whether a failure of this run leaves no further attempt for the same period, key or interval.
     pub(super) is_last_if_failed: bool,
-    /// Whether the period, key or interval is given up if this run is abandoned. The flags are recorded at the start
-    /// of the run, because a run that is killed can't record anything later.
+    /// Whether no further attempt is allowed for the same period, key or interval if this run is abandoned. The flags
+    /// are recorded at the start of the run, because a run that is killed can't record anything later.
     pub(super) is_last_if_abandoned: bool,
 }
 

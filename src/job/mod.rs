@@ -9,7 +9,8 @@
 //   also has a *period row* (see `snapshot`). A row describes only its last run.
 // * The *job's lock* is the lock that all keys of a job share. With `lock_per_key`, each key also has a *key lock*.
 // * A run is *abandoned* if the ledger shows no end for it and its session no longer holds its lock.
-// * A period, key or interval is *given up* when its last allowed attempt has failed or was abandoned.
+// * An *attempt* is the first run for a period, key or interval, or a retry of that run. When the last allowed attempt
+//   has failed or was abandoned, the job is *given up* for that period, key or interval.
 // * A run is *waived* when `make_due` has been called since its start. A waived run does not delay the next run.
 // * The ledger is *upgraded* if it has the six columns that were added after 0.1. The code works with both formats.
 // * *Older versions* are the versions of this crate before 0.2.1, which may write to the same table at the same time.

@@ -34,8 +34,8 @@ use crate::{
 
 /// A job that runs on only one of several machines. This is the async version of [`job::SingletonJob`].
 ///
-/// The blocking and async types have the same options and use the same ledger, so see [`job::SingletonJob`] for the
-/// details. You can convert between the two types with `From`.
+/// The blocking and async types have the same options and use the same ledger. See [`job::SingletonJob`] for details.
+/// You can convert between the two types with `From`.
 ///
 /// ```no_run
 /// use std::{sync::LazyLock, time::Duration};
@@ -66,7 +66,7 @@ use crate::{
 pub struct SingletonJob(job::SingletonJob);
 
 impl SingletonJob {
-    /// Creates a job, like [`SingletonJob::new`](crate::job::SingletonJob::new).
+    /// Creates a job. See the blocking [`SingletonJob::new`](crate::job::SingletonJob::new) for details.
     ///
     /// # Errors
     ///
@@ -75,36 +75,38 @@ impl SingletonJob {
         job::SingletonJob::new(name).map(Self)
     }
 
-    /// Limits the job to one successful run in each `period`, like
-    /// [`SingletonJob::once_per`](crate::job::SingletonJob::once_per).
+    /// Limits the job to one successful run in each `period`. See the blocking
+    /// [`SingletonJob::once_per`](crate::job::SingletonJob::once_per) for details.
     pub fn once_per(self, period: Duration) -> Self {
         Self(self.0.once_per(period))
     }
 
-    /// Shifts the start of each period, like [`SingletonJob::offset`](crate::job::SingletonJob::offset).
+    /// Shifts the start of each period. See the blocking [`SingletonJob::offset`](crate::job::SingletonJob::offset) for
+    /// details.
     pub fn offset(self, offset: Duration) -> Self {
         Self(self.0.offset(offset))
     }
 
-    /// Limits the job to one run in each `interval`, like
-    /// [`SingletonJob::at_most_every`](crate::job::SingletonJob::at_most_every).
+    /// Limits the job to one run in each `interval`. See the blocking
+    /// [`SingletonJob::at_most_every`](crate::job::SingletonJob::at_most_every) for details.
     pub fn at_most_every(self, interval: Duration) -> Self {
         Self(self.0.at_most_every(interval))
     }
 
-    /// Limits the job to one successful run for this key, like
-    /// [`SingletonJob::once_for`](crate::job::SingletonJob::once_for).
+    /// Limits the job to one successful run for this key. See the blocking
+    /// [`SingletonJob::once_for`](crate::job::SingletonJob::once_for) for details.
     pub fn once_for(self, key: impl ToString) -> Self {
         Self(self.0.once_for(key))
     }
 
-    /// Gives each key its own lock, like [`SingletonJob::lock_per_key`](crate::job::SingletonJob::lock_per_key).
+    /// Gives each key its own lock. See the blocking
+    /// [`SingletonJob::lock_per_key`](crate::job::SingletonJob::lock_per_key) for details.
     pub fn lock_per_key(self) -> Self {
         Self(self.0.lock_per_key())
     }
 
-    /// Gives the job separate locks in each database, like
-    /// [`SingletonJob::per_database`](crate::job::SingletonJob::per_database).
+    /// Gives the job separate locks in each database. See the blocking
+    /// [`SingletonJob::per_database`](crate::job::SingletonJob::per_database) for details.
     pub fn per_database(self) -> Self {
         Self(self.0.per_database())
     }
@@ -118,45 +120,46 @@ impl SingletonJob {
         self
     }
 
-    /// Waits up to `timeout` for the lock, like
-    /// [`SingletonJob::wait_for_lock`](crate::job::SingletonJob::wait_for_lock).
+    /// Waits up to `timeout` for the lock. See the blocking
+    /// [`SingletonJob::wait_for_lock`](crate::job::SingletonJob::wait_for_lock) for details.
     pub fn wait_for_lock(self, timeout: Duration) -> Self {
         Self(self.0.wait_for_lock(timeout))
     }
 
-    /// Sets how long a vanished host keeps the lock, like
-    /// [`SingletonJob::idle_limit`](crate::job::SingletonJob::idle_limit).
+    /// Sets how long the server keeps the lock of a host that has vanished. See the blocking
+    /// [`SingletonJob::idle_limit`](crate::job::SingletonJob::idle_limit) for details.
     pub fn idle_limit(self, limit: Duration) -> Self {
         Self(self.0.idle_limit(limit))
     }
 
-    /// Delays the retries of a failed run, like
-    /// [`SingletonJob::retry_backoff`](crate::job::SingletonJob::retry_backoff).
+    /// Delays the retries of a failed run. See the blocking
+    /// [`SingletonJob::retry_backoff`](crate::job::SingletonJob::retry_backoff) for details.
     pub fn retry_backoff(self, first: Duration, max: Duration) -> Self {
         Self(self.0.retry_backoff(first, max))
     }
 
-    /// Limits the number of attempts for one period, key or interval, like
-    /// [`SingletonJob::max_attempts`](crate::job::SingletonJob::max_attempts).
+    /// Limits how many times the job is attempted for the same period, key or interval. See the blocking
+    /// [`SingletonJob::max_attempts`](crate::job::SingletonJob::max_attempts) for details.
     pub fn max_attempts(self, attempts: u32) -> Self {
         Self(self.0.max_attempts(attempts))
     }
 
-    /// Makes a call return an error if the job was given up, like
-    /// [`SingletonJob::fail_if_given_up`](crate::job::SingletonJob::fail_if_given_up).
+    /// Makes a call return an error if the job is [given up](JobStatus::given_up), which means that all allowed
+    /// attempts have been made without success. See the blocking
+    /// [`SingletonJob::fail_if_given_up`](crate::job::SingletonJob::fail_if_given_up) for details.
     pub fn fail_if_given_up(self) -> Self {
         Self(self.0.fail_if_given_up())
     }
 
-    /// Sets when the job is due again after an abandoned run, like
-    /// [`SingletonJob::retry_abandoned_after`](crate::job::SingletonJob::retry_abandoned_after). By default, the job is
-    /// immediately due again.
+    /// Sets when the job is due again after an abandoned run. By default, the job is immediately due again. See the
+    /// blocking [`SingletonJob::retry_abandoned_after`](crate::job::SingletonJob::retry_abandoned_after) for details.
     pub fn retry_abandoned_after(self, time: Duration) -> Self {
         Self(self.0.retry_abandoned_after(time))
     }
 
-    /// Makes a failed run count like a successful one, like
-    /// [`SingletonJob::no_retry_after_failure`](crate::job::SingletonJob::no_retry_after_failure).
+    /// Disables retries after a failure, so that a failed run delays the next run just as a successful one does. See
+    /// the blocking [`SingletonJob::no_retry_after_failure`](crate::job::SingletonJob::no_retry_after_failure) for
+    /// details.
     pub fn no_retry_after_failure(self) -> Self {
         Self(self.0.no_retry_after_failure())
     }
@@ -167,8 +170,8 @@ impl SingletonJob {
         self.0.name()
     }
 
-    /// Returns the name of the lock that is held during a run, like
-    /// [`SingletonJob::lock_name`](crate::job::SingletonJob::lock_name).
+    /// Returns the name of the lock that is held during a run. See the blocking
+    /// [`SingletonJob::lock_name`](crate::job::SingletonJob::lock_name) for details.
     #[must_use]
     pub fn lock_name(&self) -> LockName {
         self.0.lock_name()
@@ -214,8 +217,8 @@ impl SingletonJob {
         self.run_with(conn, async move |conn, _| work(conn).await)
     }
 
-    /// Runs the job like [`run`](Self::run), and also passes `work` a [`JobRun`] with the period or key and the attempt
-    /// number. Write the closure as `async |conn, run| …`.
+    /// Runs the job like [`run`](Self::run), and also passes `work` a [`JobRun`] that contains the run's attempt
+    /// number, and its period or key if it has one. Write the closure as `async |conn, run| …`.
     ///
     /// # Errors
     ///
@@ -238,8 +241,8 @@ impl SingletonJob {
         run_on(self.0.clone(), conn, work)
     }
 
-    /// Runs the job on a connection that is wrapped in one of your own types, like
-    /// [`SingletonJob::run_within`](crate::job::SingletonJob::run_within).
+    /// Runs the job on a connection that is wrapped in one of your own types. See the blocking
+    /// [`SingletonJob::run_within`](crate::job::SingletonJob::run_within) for details.
     ///
     /// # Errors
     ///
@@ -263,9 +266,9 @@ impl SingletonJob {
         run_on(self.0.clone(), Within { outer, to_connection }, async move |outer: &mut O, _| work(outer).await)
     }
 
-    /// Runs the job while pings keep the session alive, like
-    /// [`SingletonJob::run_kept_alive`](crate::job::SingletonJob::run_kept_alive). The closure receives a [`Watch`] and
-    /// a [`JobRun`], so write it as `async |watch, run| …`.
+    /// Runs the job while pings keep the session alive. The closure receives a [`Watch`] and a [`JobRun`], so write it
+    /// as `async |watch, run| …`. See the blocking
+    /// [`SingletonJob::run_kept_alive`](crate::job::SingletonJob::run_kept_alive) for details.
     ///
     /// The task that runs `work` also sends the pings, so `work` must not block its thread. Move long computations to
     /// `spawn_blocking`, and call [`Watch::is_lost`] between steps.
@@ -295,8 +298,9 @@ impl SingletonJob {
         })
     }
 
-    /// Returns the keys that are given up, like
-    /// [`SingletonJob::given_up_keys`](crate::job::SingletonJob::given_up_keys).
+    /// Returns the job's keys that are [given up](JobStatus::given_up), which means that all allowed attempts for them
+    /// have been made without success. See the blocking
+    /// [`SingletonJob::given_up_keys`](crate::job::SingletonJob::given_up_keys) for details.
     ///
     /// If the future is dropped before it completes, the connection is marked as broken.
     ///
@@ -315,8 +319,8 @@ impl SingletonJob {
         }
     }
 
-    /// Returns the name of the lock that a run on this connection holds, like
-    /// [`SingletonJob::lock_name_on`](crate::job::SingletonJob::lock_name_on).
+    /// Returns the name of the lock that the job holds when it runs on `conn`. See the blocking
+    /// [`SingletonJob::lock_name_on`](crate::job::SingletonJob::lock_name_on) for details.
     ///
     /// If the future is dropped before it completes, the connection is marked as broken.
     ///
@@ -335,7 +339,8 @@ impl SingletonJob {
         }
     }
 
-    /// Makes the job or its key due again, like [`SingletonJob::make_due`](crate::job::SingletonJob::make_due).
+    /// Makes the job or its key due again. See the blocking
+    /// [`SingletonJob::make_due`](crate::job::SingletonJob::make_due) for details.
     ///
     /// If the future is dropped before it completes, the connection is marked as broken.
     ///
@@ -351,8 +356,8 @@ impl SingletonJob {
         }
     }
 
-    /// Removes old keys in batches, like
-    /// [`SingletonJob::remove_keys_older_than`](crate::job::SingletonJob::remove_keys_older_than).
+    /// Removes the job's old keys from the ledger, in batches. See the blocking
+    /// [`SingletonJob::remove_keys_older_than`](crate::job::SingletonJob::remove_keys_older_than) for details.
     ///
     /// If the future is dropped before it completes, the connection is marked as broken.
     ///
@@ -372,8 +377,8 @@ impl SingletonJob {
         }
     }
 
-    /// Reads the job's last run from the ledger, like [`SingletonJob::status`](crate::job::SingletonJob::status).
-    /// Returns `None` if the job has never run.
+    /// Reads the job's last run from the ledger. Returns `None` if the job has never run. See the blocking
+    /// [`SingletonJob::status`](crate::job::SingletonJob::status) for details.
     ///
     /// If the future is dropped before it completes, the connection is marked as broken.
     ///
@@ -393,8 +398,8 @@ impl SingletonJob {
     }
 }
 
-/// Returns the last run of every job and every key in the ledger of the connection's database, like
-/// [`read_ledger`](fn@crate::job::read_ledger).
+/// Returns the last run of every job and every key in the ledger of the connection's database. See the blocking
+/// [`read_ledger`](fn@crate::job::read_ledger) for details.
 ///
 /// If the future is dropped before it completes, the connection is marked as broken.
 ///
@@ -412,7 +417,8 @@ pub fn read_ledger<C: AnyConnection>(
     }
 }
 
-/// Returns the current time of the server's clock, like [`server_time`](fn@crate::job::server_time).
+/// Returns the current time of the server's clock. See the blocking [`server_time`](fn@crate::job::server_time) for
+/// details.
 ///
 /// If the future is dropped before it completes, the connection is marked as broken.
 ///

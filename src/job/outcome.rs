@@ -44,11 +44,12 @@ pub enum JobOutcome<T> {
     Busy(Option<SessionInfo>),
     /// The job is not due. The closure has not run.
     ///
-    /// **`NotDue` does not mean that the job has succeeded.** The job may be waiting for a retry. A job that was given
-    /// up also returns `NotDue`, unless you set [`fail_if_given_up`](crate::job::SingletonJob::fail_if_given_up).
+    /// **`NotDue` does not mean that the job has succeeded.** The job may be waiting for a retry. A job that is [given
+    /// up](JobStatus::given_up) also returns `NotDue`, unless you set
+    /// [`fail_if_given_up`](crate::job::SingletonJob::fail_if_given_up).
     NotDue {
-        /// When the job is due next, according to the server's clock. `None` if this key has succeeded or has used all
-        /// of its attempts.
+        /// When the job is due next, according to the server's clock. `None` if the job has succeeded for this key, or
+        /// if no further attempt is allowed for this key.
         next: Option<SystemTime>,
     },
 }
@@ -69,7 +70,7 @@ impl<T> fmt::Display for JobOutcome<T> {
     }
 }
 
-/// The period or key that a run is for, and its attempt number.
+/// Describes a run: which period or key it is for, and which attempt it is.
 /// [`SingletonJob::run_with`](crate::job::SingletonJob::run_with) passes this value to the closure.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -79,7 +80,8 @@ pub struct JobRun {
     pub period: Option<Range<SystemTime>>,
     /// The [key](crate::job::SingletonJob::once_for), if the job has one.
     pub key: Option<String>,
-    /// The number of this attempt for the period, key or interval, counted across all machines and starting at 1.
+    /// The attempt number. It is 1 for the first run for a period, key or interval, and increases with each retry.
+    /// Attempts are counted across all machines.
     ///
     /// For a job with an interval and no key, the number never exceeds 2 unless the ledger has been
     /// [upgraded](crate::docs::upgrading).
@@ -112,7 +114,8 @@ pub struct JobStatus {
     pub last_success: Option<SystemTime>,
     /// The number of runs that failed or were abandoned since the last successful run.
     pub failures: u64,
-    /// Whether this is a failed or abandoned run that was the last attempt for its period, key or interval.
+    /// Whether the job is *given up*. This means that the run failed or was abandoned, and that no further attempt is
+    /// allowed for the same period, key or interval.
     ///
     /// `given_up` stays true until the next run starts, or until you call
     /// [`make_due`](crate::job::SingletonJob::make_due).

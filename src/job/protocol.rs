@@ -222,9 +222,9 @@ impl SingletonJob {
         snapshot.reader().map_or(Verdict::Due, |reader| self.policy.verdict(reader.now.0, last, last_for_key))
     }
 
-    /// Returns the [`Skip`] for a job that is not due. If the job was given up, this method also logs the error
-    /// `GivenUp`. With `fail_if_given_up`, it returns that error instead. The caller must have ruled out that the last
-    /// run is still running.
+    /// Returns the [`Skip`] for a job that is not due. If the job is given up (its last allowed attempt did not
+    /// succeed), this method also logs the error `GivenUp`. With `fail_if_given_up`, it returns that error instead.
+    /// The caller must have ruled out that the last run is still running.
     pub(super) fn not_due(&self, snapshot: &Snapshot, next: Option<SystemTime>) -> Skip {
         if let Some(past) =
             self.relevant_row(snapshot).and_then(Row::past_run).filter(|&past| self.policy.gives_up(past))

@@ -326,22 +326,24 @@ impl SingletonJob {
         self
     }
 
-    /// Limits the number of attempts for one period, key or interval, counted across all machines. The first run counts
-    /// as an attempt, and so does an abandoned run. `attempts` must be at least 1.
+    /// Limits how many times the job is attempted for the same [period](Self::once_per), [key](Self::once_for) or
+    /// [interval](Self::at_most_every). Attempts are counted across all machines. The first run counts as an attempt,
+    /// and so does an abandoned run. `attempts` must be at least 1.
     ///
     /// Defaults to no limit.
     ///
     /// The count starts again with each new period. For a job with an interval, the count starts again one interval
-    /// after the last allowed attempt. A key that has used all of its attempts stays given up until you call
+    /// after the last allowed attempt. For a job with a key, the count does not start again by itself: if none of the
+    /// allowed attempts succeeds, the key stays [given up](super::JobStatus::given_up) until you call
     /// [`make_due`](Self::make_due).
     pub fn max_attempts(mut self, attempts: u32) -> Self {
         self.policy.max_attempts = Some(attempts);
         self
     }
 
-    /// Makes a call return [`JobError::GivenUp`] if its period, key or interval has used all of its attempts without
-    /// success. The attempts are limited by [`max_attempts`](Self::max_attempts) or
-    /// [`no_retry_after_failure`](Self::no_retry_after_failure).
+    /// Makes a call return [`JobError::GivenUp`] if the job is *given up*. A job is given up when all the attempts that
+    /// are allowed for its current period, key or interval have been made without success. You limit the number of
+    /// attempts with [`max_attempts`](Self::max_attempts) or [`no_retry_after_failure`](Self::no_retry_after_failure).
     ///
     /// By default, a call for a job that is given up returns [`NotDue`](super::JobOutcome::NotDue), as it does after a
     /// success, and logs the `GivenUp` error at `warn` level.
@@ -363,8 +365,9 @@ impl SingletonJob {
         self
     }
 
-    /// Makes a failed run count like a successful one. After a failure, the job is not due until its period or interval
-    /// is over, and a key whose run has failed is never due again.
+    /// Disables retries after a failure, so that a failed run delays the next run just as a successful one does. After
+    /// a failure, the job is not due until its period or interval is over, and a key whose run has failed is never
+    /// due again.
     ///
     /// By default, the job is immediately due again after a failure, and runs the next time that a machine calls it.
     pub fn no_retry_after_failure(mut self) -> Self {

@@ -66,32 +66,32 @@ impl<C: AnyOwnedConnection> LeaderElection<C> {
         Ok(Self { election: Election::new(NamedLock::new(name)?.into()), connect: Box::new(connect) })
     }
 
-    /// Sets how long an unreachable leader keeps other candidates from leading, like
-    /// [`LeaderElection::idle_limit`](crate::leadership::LeaderElection::idle_limit). Defaults to 15 seconds.
+    /// Sets how long an unreachable leader keeps other candidates from leading. Defaults to 15 seconds. See the
+    /// blocking [`LeaderElection::idle_limit`](crate::leadership::LeaderElection::idle_limit) for details.
     #[must_use]
     pub fn idle_limit(mut self, limit: Duration) -> Self {
         self.election.idle_limit = limit;
         self
     }
 
-    /// Sets the longest pause between two attempts, like
-    /// [`LeaderElection::longest_pause`](crate::leadership::LeaderElection::longest_pause). Defaults to 5 seconds.
+    /// Sets the longest pause between two attempts to become the leader. Defaults to 5 seconds. See the blocking
+    /// [`LeaderElection::longest_pause`](crate::leadership::LeaderElection::longest_pause) for details.
     #[must_use]
     pub fn longest_pause(mut self, pause: Duration) -> Self {
         self.election.longest_pause = pause;
         self
     }
 
-    /// Makes a new leader wait for the idle limit before it leads, like
-    /// [`LeaderElection::wait_for_old_leader`](crate::leadership::LeaderElection::wait_for_old_leader). Off by default.
+    /// Makes a new leader wait for the idle limit before it leads. Off by default. See the blocking
+    /// [`LeaderElection::wait_for_old_leader`](crate::leadership::LeaderElection::wait_for_old_leader) for details.
     #[must_use]
     pub fn wait_for_old_leader(mut self) -> Self {
         self.election.waits_for_old_leader = true;
         self
     }
 
-    /// Makes the candidate lead only on a server that accepts writes, like
-    /// [`LeaderElection::require_writable`](crate::leadership::LeaderElection::require_writable). Off by default.
+    /// Makes the candidate lead only on a server that accepts writes. Off by default. See the blocking
+    /// [`LeaderElection::require_writable`](crate::leadership::LeaderElection::require_writable) for details.
     #[must_use]
     pub fn require_writable(mut self) -> Self {
         self.election.require_writable();

@@ -70,7 +70,7 @@ fn newest_applied<DB: NamedLockBackend>(
     let mut all = source.migrations().map_err(MigrationError::unplanned)?;
     let mut applied = recorded.iter().map(Version::as_owned).collect::<Vec<_>>();
     for version in recorded {
-        // The first version of this crate recorded its migrations under different version strings. Translate each old
+        // The first release of this crate recorded its migrations under different version strings. Translate each old
         // string into the current one, unless `source` has the old string. That is the case in an application that
         // copied the old migration folders.
         let is_known = all.iter().any(|migration| migration.name().version() == version);

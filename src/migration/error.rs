@@ -65,11 +65,12 @@ pub enum MigrationError {
     Failed {
         /// Whether the migration was being run or reverted.
         step: Step,
-        /// The version that failed.
+        /// The version of the migration that failed.
         version: MigrationVersion<'static>,
         /// The full name of the migration.
         name: String,
-        /// The versions that this call ran or reverted before the failure, in the order of execution.
+        /// The versions of the migrations that this call ran or reverted before the failure, in the order of
+        /// execution.
         done: Vec<MigrationVersion<'static>>,
         /// The error from the server or the harness.
         r#source: Box<dyn Error + Send + Sync>,
@@ -79,7 +80,7 @@ pub enum MigrationError {
     #[error("the migrations have finished ({}), but another process may have migrated meanwhile: {source}", listed(.done))]
     #[non_exhaustive]
     Lost {
-        /// The versions that this call ran or reverted, in the order of execution.
+        /// The versions of the migrations that this call ran or reverted, in the order of execution.
         done: Vec<MigrationVersion<'static>>,
         /// The error from the release of the lock.
         r#source: NamedLockError,

@@ -65,9 +65,9 @@
 //! # Two sets of migrations
 //!
 //! Your migrations and this crate's [`MIGRATIONS`] are both recorded in Diesel's table `__diesel_schema_migrations`.
-//! This crate's versions end in `namedlock`, so they never collide with a version that is a date. They also sort before
-//! every date, so the last migration is always one of yours. Run one set after the other, in any order, on the same
-//! connection:
+//! Diesel identifies each migration by a version string. The version strings of this crate's migrations end in
+//! `namedlock`, so they never collide with one that is a date. They also sort before every date, so the last migration
+//! is always one of yours. Run one set after the other, in any order, on the same connection:
 //!
 //! ```no_run
 //! # use std::time::Duration;
@@ -83,8 +83,8 @@
 //! ```
 //!
 //! To revert or redo the last migration, you only need your own set, and `diesel migration revert` works as usual. To
-//! revert **all** migrations, Diesel must know every applied version. Either copy this crate's SQL into your own set
-//! instead of running this crate's set, or combine both sets into one source:
+//! revert **all** migrations, Diesel must know every migration that was applied. Either copy this crate's SQL into your
+//! own set instead of running this crate's set, or combine both sets into one source:
 //!
 //! ```
 //! # use diesel_migrations::{EmbeddedMigrations, embed_migrations};
@@ -117,8 +117,8 @@
 //!
 //! * **A migration is not atomic.** MySQL commits each `CREATE`, `ALTER` and `DROP` by itself (MySQL manual,
 //!   "Statements That Cause an Implicit Commit"). If a migration fails, or its session dies half-way, the statements
-//!   that have already run stay in effect. [`MigrationError::Failed`] names the version, in this process and in each
-//!   later process that fails at the same migration.
+//!   that have already run stay in effect. [`MigrationError::Failed`] names the migration's version, in this process
+//!   and in each later process that fails at the same migration.
 //! * **A killed process may leave a migration that is done but not recorded.** Diesel sends `up.sql` as one batch, and
 //!   the server may execute the batch although the client is gone. In our tests, MariaDB finished the batch and MySQL
 //!   stopped at the next statement. The lock stays held until the session has ended, so no other process migrates in

@@ -1,11 +1,11 @@
-//! The versions of this crate's own migrations.
+//! The version strings that identify this crate's own migrations.
 
 use diesel::migration::MigrationVersion;
 
-/// The old and the current version string of each renamed migration. The first version of this crate recorded its
+/// The old and the current version string of each renamed migration. The first release of this crate recorded its
 /// migrations under the old strings.
 ///
-/// An upgrade keeps the old records, because a program that still uses the first version of this crate needs them to
+/// An upgrade keeps the old records, because a program that still uses the first release of this crate needs them to
 /// restart.
 const RENAMED: [(&str, &str); 2] =
     [("20261123120000namedlock", "00000000000001namedlock"), ("20261123143157namedlock", "00000000000002namedlock")];

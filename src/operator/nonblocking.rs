@@ -15,7 +15,8 @@ use crate::{
     session::{ConnectionId, SessionInfo},
 };
 
-/// Returns whether the named lock is currently free, like [`LockName::is_free`]. This function costs one round trip.
+/// Returns whether the named lock is currently free. This function costs one round trip. See the blocking
+/// [`LockName::is_free`] for details.
 ///
 /// # Errors
 ///
@@ -28,8 +29,8 @@ pub fn is_free<C: AnyConnection>(conn: &mut C, name: &LockName) -> impl Future<O
     }
 }
 
-/// Returns the session that currently holds the named lock, like [`LockName::holder`]. Returns `None` if the lock is
-/// free.
+/// Returns the session that currently holds the named lock. Returns `None` if the lock is free. See the blocking
+/// [`LockName::holder`] for details.
 ///
 /// ```no_run
 /// # use diesel_async::AsyncMysqlConnection;
@@ -57,8 +58,8 @@ pub fn holder<C: AnyConnection>(
     }
 }
 
-/// Returns the sessions that currently hold `lock`, without duplicates, like
-/// [`NamedLock::holders`](crate::NamedLock::holders). The list is empty if the lock is free.
+/// Returns the sessions that currently hold `lock`, without duplicates. The list is empty if the lock is free. See the
+/// blocking [`NamedLock::holders`](crate::NamedLock::holders) for details.
 ///
 /// ```no_run
 /// # use diesel_async::AsyncMysqlConnection;

@@ -25,7 +25,7 @@ impl Permits {
     /// The maximum length of a name, in characters.
     pub const MAX_NAME_CHARS: usize = permits::Permits::MAX_NAME_CHARS;
 
-    /// Creates permits, like [`Permits::new`](permits::Permits::new).
+    /// Creates a semaphore with `count` permits. See the blocking [`Permits::new`](permits::Permits::new) for details.
     ///
     /// # Errors
     ///
@@ -76,7 +76,8 @@ impl SharedLock {
     /// The maximum length of a name, in characters.
     pub const MAX_NAME_CHARS: usize = permits::SharedLock::MAX_NAME_CHARS;
 
-    /// Creates a lock, like [`SharedLock::new`](permits::SharedLock::new).
+    /// Creates a shared lock with the given name. See the blocking [`SharedLock::new`](permits::SharedLock::new) for
+    /// details.
     ///
     /// # Errors
     ///

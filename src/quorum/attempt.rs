@@ -31,7 +31,7 @@ use crate::{
     time::Deadline,
 };
 
-/// How long to wait for the next reply while releasing the lock. After this time, the attempt stops waiting for any
+/// How long to wait for the next reply while releasing the lock. After this time, the `Attempt` stops waiting for any
 /// node whose confirmation it does not need.
 const RELEASE_GRACE: Duration = Duration::from_millis(20);
 
@@ -96,7 +96,7 @@ where
     /// Runs the protocol until the lock is held on enough nodes, and then begins the section.
     ///
     /// If `waits_for_home` is set and the home node's pool is full, this returns `HomeIsFull` so that the caller can
-    /// retry. Otherwise the attempt continues without that node.
+    /// retry. Otherwise the `Attempt` continues without that node.
     pub(super) fn acquire(&mut self, waits_for_home: bool) -> Result<(), NotAcquired> {
         let mut step = self.protocol.start();
         loop {
@@ -178,8 +178,8 @@ where
     /// Borrows the home node's connection from its worker, and returns the node's index with the connection's guard. If
     /// the home fails, this tries the next suitable member. Returns `None` if the lock is lost.
     ///
-    /// Another server may have been promoted to primary since the attempt connected. So if a node's cached server info
-    /// is stale, its worker reads the info again, and the home is chosen anew. The
+    /// Another server may have been promoted to primary since this `Attempt` connected to the nodes. So if a node's
+    /// cached server info is stale, its worker reads the info again, and the home is chosen anew. The
     /// [`preferred_home`](Self::preferred_home) is used without this check.
     pub(super) fn lend(&mut self) -> Option<(usize, Box<NodeGuard<M>>)> {
         let mut fresh: NodeSet = self.all_nodes().iter().filter(|node| self.records[*node].has_fresh_info()).collect();

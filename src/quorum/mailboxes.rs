@@ -1,4 +1,5 @@
-//! Mailboxes that carry replies from the worker threads to an attempt, which may stop waiting for a reply at any time.
+//! Mailboxes that carry replies from the worker threads to an `Attempt`, which may stop waiting for a reply at any
+//! time.
 
 use std::{
     mem,
@@ -8,7 +9,7 @@ use std::{
 
 /// One mailbox per worker thread. Each mailbox holds at most one reply.
 ///
-/// A reply may contain a lock guard, and dropping a guard can block on the server. So if the attempt has stopped
+/// A reply may contain a lock guard, and dropping a guard can block on the server. So if the `Attempt` has stopped
 /// waiting, [`deliver`](Self::deliver) gives the reply back to the worker, whose thread is allowed to block.
 pub(super) struct Mailboxes<R> {
     states: Mutex<Vec<Mailbox<R>>>,
@@ -18,13 +19,13 @@ pub(super) struct Mailboxes<R> {
 enum Mailbox<R> {
     /// No reply is expected.
     Idle,
-    /// The attempt has sent a task and is waiting for the reply.
+    /// The `Attempt` has sent a task and is waiting for the reply.
     Awaited,
-    /// The reply has arrived, and the attempt has not taken it yet.
+    /// The reply has arrived, and the `Attempt` has not taken it yet.
     Delivered(R),
-    /// The attempt has stopped waiting, but the worker has not exited yet.
+    /// The `Attempt` has stopped waiting, but the worker has not exited yet.
     Detached,
-    /// The worker has exited. Its last reply stays in the mailbox until the attempt takes it.
+    /// The worker has exited. Its last reply stays in the mailbox until the `Attempt` takes it.
     Closed(Option<R>),
 }
 
@@ -64,7 +65,7 @@ impl<R> Mailboxes<R> {
         matches!(self.lock()[mailbox], Mailbox::Detached)
     }
 
-    /// Puts a reply into the mailbox. If the attempt is not waiting for a reply, this returns the reply as the error.
+    /// Puts a reply into the mailbox. If the `Attempt` is not waiting for a reply, this returns the reply as the error.
     pub(super) fn deliver(&self, mailbox: usize, reply: R) -> Result<(), R> {
         let mailbox = &mut self.lock()[mailbox];
         if !matches!(mailbox, Mailbox::Awaited) {
@@ -112,7 +113,7 @@ impl<R> Mailboxes<R> {
     }
 
     /// Records that the worker is exiting, and returns whether it had been detached. A reply that was already delivered
-    /// stays in the mailbox. If the attempt is still waiting for a reply, it receives `final_reply`.
+    /// stays in the mailbox. If the `Attempt` is still waiting for a reply, it receives `final_reply`.
     pub(super) fn close(&self, mailbox: usize, final_reply: Option<R>) -> bool {
         let mailbox = &mut self.lock()[mailbox];
         let was_detached = matches!(mailbox, Mailbox::Detached);
@@ -148,7 +149,7 @@ impl<R> Mailbox<R> {
 mod tests {
     use super::*;
 
-    /// Returns the mailbox of a worker that replied, and then exited before the attempt took the reply.
+    /// Returns the mailbox of a worker that replied, and then exited before the `Attempt` took the reply.
     fn closed_after_a_reply(mailboxes: &Mailboxes<&str>) -> usize {
         let mailbox = mailboxes.open();
         assert!(mailboxes.expect(mailbox));

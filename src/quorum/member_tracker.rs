@@ -35,7 +35,7 @@ struct State {
     /// because it was silent.
     loss_reasons: Vec<Option<String>>,
     /// The mailbox index of each node's current worker. Reports from any other worker are ignored, because they are
-    /// about a session that the attempt no longer uses.
+    /// about a session that the `Attempt` no longer uses.
     current_workers: Vec<Option<usize>>,
 }
 

@@ -1,4 +1,4 @@
-//! The messages between an attempt and its worker threads, and the state that they share.
+//! The messages between an `Attempt` and its worker threads, and the state that they share.
 
 use std::{
     sync::{Arc, Weak},
@@ -23,7 +23,7 @@ use crate::{
 /// The guard of the lock on a single node. It owns the connection to that node.
 pub(super) type NodeGuard<M> = NamedLockGuard<PooledConnection<M>>;
 
-/// A request from an attempt to one of its worker threads.
+/// A request from an `Attempt` to one of its worker threads.
 pub(super) enum Task<M>
 where
     M: ManageConnection,
@@ -65,7 +65,7 @@ where
 /// How many times per idle limit a worker checks that its session still holds the lock.
 const CHECKS_PER_IDLE_LIMIT: u32 = 3;
 
-/// The state that an attempt shares with all of its worker threads.
+/// The state that an `Attempt` shares with all of its worker threads.
 pub(super) struct Shared<M>
 where
     M: ManageConnection,

@@ -11,7 +11,7 @@
 //   list of nodes. That list is sorted by name, so the order is the same for all clients.
 // * A set of nodes is *enough* if it contains a majority of the configured nodes, and the `required_home` if one is
 //   set. `Rules::is_enough` decides this.
-// * An *attempt* is one try to acquire the lock on enough nodes. A successful attempt lives on inside the
+// * An *attempt* (`Attempt`) is one try to acquire the lock on enough nodes. A successful attempt lives on inside the
 //   `QuorumGuard`, and later releases the lock.
 // * A *member* is a node that counts towards the majority during a section. A *candidate* is a node that holds the lock
 //   but does not count yet, because it granted the lock during the section or responded again after being removed.

@@ -1,7 +1,7 @@
 //! A node of a quorum, which consists of a connection pool for one server and a record of that server's health.
 //!
-//! All sections share this state. When a node fails to respond, it is marked as *down*, and new attempts skip it. A
-//! background thread, called a *probe*, then pings the server until it responds again.
+//! All sections share this state. When a node fails to respond, it is marked as *down*, and new attempts to acquire a
+//! lock skip it. A background thread, called a *probe*, then pings the server until it responds again.
 
 use std::{
     sync::{
@@ -34,8 +34,8 @@ use crate::{
     section::{log_line::TARGET, queries::ping},
 };
 
-/// New attempts stop using a node once it has this many detached worker threads. This limits how many threads can pile
-/// up on a server that hangs.
+/// New attempts to acquire a lock stop using a node once it has this many detached worker threads. This limits how many
+/// threads can pile up on a server that hangs.
 const MAX_DETACHED_WORKERS: usize = 32;
 /// A probe's time limit, as a multiple of `answer_within`. If a probe gets no response within that time, another probe
 /// may start on a different connection.
@@ -63,7 +63,7 @@ struct Health {
     down: Option<NodeState>,
     /// Set when any section's call of `query_with_timeout` times out. Cleared when the server responds again.
     is_unresponsive: bool,
-    /// The number of worker threads that may be blocked on this server while no attempt is waiting for them.
+    /// The number of worker threads that may be blocked on this server while no `Attempt` is waiting for them.
     detached_workers: usize,
     /// The number of probe threads that have not exited yet.
     running_probes: u32,
@@ -172,7 +172,7 @@ where
             .inspect_err(|error| self.lock().is_unresponsive |= *error == RecvTimeoutError::Timeout)
     }
 
-    /// Counts one more worker thread that may be blocked on this server while no attempt is waiting for it.
+    /// Counts one more worker thread that may be blocked on this server while no `Attempt` is waiting for it.
     pub(super) fn increment_detached(&self) {
         self.lock().detached_workers += 1;
     }
@@ -181,8 +181,8 @@ where
         self.lock().detached_workers -= 1;
     }
 
-    /// Marks the node as down because it did not respond, and starts a probe. New attempts skip the node until a probe
-    /// gets a response.
+    /// Marks the node as down because it did not respond, and starts a probe. New attempts to acquire a lock skip the
+    /// node until a probe gets a response.
     pub(super) fn mark_down(self: &Arc<Self>, why: &NodeState) {
         if self.lock().down.replace(why.clone()).is_none() {
             let report = NodeReport { node: self.name.clone(), state: why.clone() };
@@ -194,8 +194,8 @@ where
     /// Returns whether the server seems to respond on other connections. Also starts a probe, so that the next call can
     /// use that probe's result.
     ///
-    /// While an attempt waits for the lock on this node, it calls this method once every `answer_within`. The result is
-    /// `false` if the node is down, or if the newest probe has had no response for `answer_within`.
+    /// While an `Attempt` waits for the lock on this node, it calls this method once every `answer_within`. The result
+    /// is `false` if the node is down, or if the newest probe has had no response for `answer_within`.
     pub(super) fn seems_alive(self: &Arc<Self>) -> bool {
         let probe_started_at = self.lock().probe_started_at;
         self.start_probe();

@@ -1,4 +1,4 @@
-//! The information that an attempt keeps about each node.
+//! The information that an `Attempt` keeps about each node.
 
 use std::time::{Duration, Instant};
 
@@ -8,9 +8,9 @@ use super::{error::NodeState, sql::ServerInfo};
 /// another query.
 const SERVER_INFO_TTL: Duration = Duration::from_secs(1);
 
-/// One node's cached server info and its latest state, within one attempt.
+/// One node's cached server info and its latest state, within one `Attempt`.
 pub(super) struct NodeRecord {
-    /// The server's identity and settings, or `None` if the attempt has not connected to this node.
+    /// The server's identity and settings, or `None` if the `Attempt` has not connected to this node.
     pub(super) server_info: Option<ServerInfo>,
     /// When `server_info` was last updated.
     read_at: Instant,

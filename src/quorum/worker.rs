@@ -1,7 +1,8 @@
-//! The worker thread, which owns the connection to one node for one attempt.
+//! The worker thread, which owns the connection to one node for one `Attempt`. An `Attempt` is one try to acquire the
+//! lock on a majority of the nodes. If it succeeds, it lives on until the lock is released.
 //!
-//! A worker executes the tasks that the attempt sends to it. Between tasks, it periodically checks its session and
-//! reports the result to the `MemberTracker`. When the attempt drops the worker's handle or stops waiting for its
+//! A worker executes the tasks that the `Attempt` sends to it. Between tasks, it periodically checks its session and
+//! reports the result to the `MemberTracker`. When the `Attempt` drops the worker's handle or stops waiting for its
 //! reply, the worker releases its lock, puts its connection back into the pool, and exits.
 
 use std::{
@@ -45,7 +46,7 @@ use crate::{
 /// lock of a silent session only after the session's whole `wait_timeout`, which is three intervals.
 const MAX_MISSED_CHECKS: u32 = 2;
 
-/// The state of the thread that does one attempt's I/O with one node.
+/// The state of the thread that does the I/O with one node on behalf of an `Attempt`.
 pub(super) struct Worker<M>
 where
     M: ManageConnection,
@@ -109,7 +110,7 @@ where
         }
     }
 
-    /// Executes tasks until the attempt drops the worker's handle or stops waiting for a reply.
+    /// Executes tasks until the `Attempt` drops the worker's handle or stops waiting for a reply.
     pub(super) fn run(mut self, tasks: &Receiver<Task<M>>) {
         while let Some(task) = self.next_task(tasks) {
             let reply = match task {
@@ -117,7 +118,7 @@ where
                     self.take_back(guard);
                     continue;
                 }
-                // The attempt has already stopped waiting for this task, so exit without executing it.
+                // The `Attempt` has already stopped waiting for this task, so exit without executing it.
                 _ if self.shared.mailboxes.is_detached(self.id.mailbox) => return,
                 Task::Execute(command) => self.execute(command),
                 Task::Lend { reads_server_info } => self.lend(reads_server_info),
@@ -141,7 +142,7 @@ where
     }
 
     /// Waits for the next task, and runs the periodic checks of the session in the meantime. Returns `None` once the
-    /// attempt has dropped the worker's handle.
+    /// `Attempt` has dropped the worker's handle.
     fn next_task(&mut self, tasks: &Receiver<Task<M>>) -> Option<Task<M>> {
         loop {
             // Measure from `last_activity` rather than from the last task, so that frequent tasks can't postpone the
@@ -209,8 +210,8 @@ where
     /// node becomes a candidate for membership.
     fn try_to_join(&mut self) {
         if matches!(self.state, ConnectionState::NoConnection) && self.node.check_usable().is_ok() {
-            // Connecting may hang, and the attempt is not waiting for the result. So count this worker as detached
-            // until `connect` returns.
+            // Connecting may hang, and the `Attempt` that owns this worker is not waiting for a reply. So count this
+            // worker as detached until `connect` returns.
             self.node.increment_detached();
             let connecting = scopeguard::guard(self.node.clone(), |node| node.decrement_detached());
             self.connect();
@@ -269,8 +270,8 @@ where
 
     /// Checks out a connection, verifies that it goes to the same server as before, and applies the idle limit.
     fn connect(&mut self) -> Reply<M> {
-        // The attempt waits `answer_within` for this whole function, so leave a tenth of that time for the queries
-        // below.
+        // The `Attempt` that owns this worker waits up to `answer_within` for this whole function, so leave a tenth of
+        // that time for the queries below.
         let mut conn = match self.node.pool.get_timeout(self.node.answer_within * 9 / 10) {
             Ok(conn) => conn,
             Err(error) => {
@@ -456,7 +457,7 @@ where
     fn drop(&mut self) {
         let (node, shared, mailbox) = (self.node.clone(), self.shared.clone(), self.id.mailbox);
         let panicked = || failed::<M>("its thread has panicked");
-        // Close the mailbox last, even if a hook panics during the cleanup below. The attempt may have sent another
+        // Close the mailbox last, even if a hook panics during the cleanup below. The `Attempt` may have sent another
         // task in the meantime, and would otherwise wait for its reply until the lock's timeout.
         let _close_mailbox = scopeguard::guard((), |()| {
             if shared.mailboxes.close(mailbox, thread::panicking().then(panicked)) {

@@ -1,6 +1,6 @@
-//! The handle to a *worker*, which is a thread that does one attempt's I/O with one node.
+//! The handle to a *worker*, which is a thread that does the I/O with one node on behalf of an `Attempt`.
 //!
-//! If a server stops responding, a Diesel connection waits for it indefinitely, and the worker blocks. The attempt
+//! If a server stops responding, a Diesel connection waits for it indefinitely, and the worker blocks. The `Attempt`
 //! stays responsive because it waits for the worker with a time limit, and never joins the thread. When the server
 //! responds again, the worker releases any lock that it holds.
 

@@ -1,4 +1,4 @@
-//! Starts and stops the worker threads of one attempt, and tracks which replies the attempt is waiting for.
+//! Starts and stops the worker threads of one `Attempt`, and tracks which replies the `Attempt` is waiting for.
 
 use std::{sync::Arc, thread, time::Instant};
 
@@ -17,7 +17,7 @@ use crate::{
     lock::blocking::section::kill_silently,
 };
 
-/// The workers of one attempt. Each node has at most one current worker.
+/// The workers of one `Attempt`. Each node has at most one current worker.
 pub(super) struct Workers<M>
 where
     M: ManageConnection,
@@ -25,7 +25,7 @@ where
 {
     shared: Arc<Shared<M>>,
     entries: Vec<Entry<M>>,
-    /// The nodes whose workers owe the attempt a reply.
+    /// The nodes whose workers owe the `Attempt` a reply.
     awaited: NodeSet,
 }
 

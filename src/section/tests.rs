@@ -176,8 +176,9 @@ fn section(conn: &mut FakeConnection, case: Case, names: &Names, works: &[Work])
     let idle_limit = case.idle_limit.then(|| IdleLimit::new(Duration::from_secs(60)).unwrap());
     let slots = case.slots.map(|wanted| slots::of_family(case.names.len() - 1, wanted));
     let Case { timeout, reentrant, .. } = case;
-    // Each sequence is replayed from its start and must send the same statements, so elapsed time must not matter. A
-    // short timeout therefore starts early enough to have expired already, and a long timeout starts in the future.
+    // Each sequence is replayed from its start and must send the same statements, so elapsed time must not matter. The
+    // test therefore backdates the start of a short timeout on purpose, so that it has already expired. Any other
+    // timeout gets a start in the future, so that it does not expire.
     let deadline = timeout.start_at(match timeout {
         Timeout::After(time) if time < Duration::from_millis(1) => Instant::now() - time,
         _ => Instant::now() + Duration::from_secs(86_400),

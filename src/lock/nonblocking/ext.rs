@@ -31,7 +31,7 @@ type BoxFuture<'c, T> = Pin<Box<dyn Future<Output = T> + Send + 'c>>;
 ///
 /// The methods are the same as those of the blocking [`NamedLockExt`](crate::NamedLockExt), but take async closures.
 /// The closure receives the connection that holds the lock. The returned futures are `Send`, and you may drop them at
-/// any time; see [Cancellation](crate::nonblocking#cancellation).
+/// any time. See [Cancellation](crate::nonblocking#cancellation) for details.
 pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     /// Acquires the named lock, runs `work` on this connection, releases the lock, and returns what `work` returned.
     ///

@@ -67,7 +67,7 @@ impl NamedLock {
     /// The default [`timeout`](Self::timeout): 10 seconds.
     pub const DEFAULT_TIMEOUT: Duration = lock::NamedLock::DEFAULT_TIMEOUT;
 
-    /// Creates a lock, like [`NamedLock::new`](crate::NamedLock::new).
+    /// Creates a lock. See the blocking [`NamedLock::new`](crate::NamedLock::new) for details.
     ///
     /// # Errors
     ///
@@ -86,7 +86,8 @@ impl NamedLock {
         Self(lock::NamedLock::from_static(name))
     }
 
-    /// Creates a lock that consists of several named locks, like [`NamedLock::all_of`](crate::NamedLock::all_of).
+    /// Creates a lock that consists of several named locks. See the blocking
+    /// [`NamedLock::all_of`](crate::NamedLock::all_of) for details.
     ///
     /// # Errors
     ///
@@ -98,21 +99,21 @@ impl NamedLock {
         lock::NamedLock::all_of(names).map(Self)
     }
 
-    /// Sets how long a section waits for the lock, like [`NamedLock::timeout`](crate::NamedLock::timeout). Defaults to
-    /// [`Self::DEFAULT_TIMEOUT`].
+    /// Sets how long a section waits for the lock. Defaults to [`Self::DEFAULT_TIMEOUT`]. See the blocking
+    /// [`NamedLock::timeout`](crate::NamedLock::timeout) for details.
     pub const fn timeout(mut self, timeout: Duration) -> Self {
         self.0.timeout = Timeout::After(timeout);
         self
     }
 
-    /// Makes a section try to acquire the lock once, without waiting, like
-    /// [`NamedLock::no_wait`](crate::NamedLock::no_wait).
+    /// Makes a section try to acquire the lock once, without waiting. See the blocking
+    /// [`NamedLock::no_wait`](crate::NamedLock::no_wait) for details.
     pub const fn no_wait(self) -> Self {
         self.timeout(Duration::ZERO)
     }
 
-    /// Makes a section wait for the lock without a timeout, like
-    /// [`NamedLock::wait_forever`](crate::NamedLock::wait_forever).
+    /// Makes a section wait for the lock without a timeout. See the blocking
+    /// [`NamedLock::wait_forever`](crate::NamedLock::wait_forever) for details.
     ///
     /// To detect a dead connection, the section restarts its wait every 30 seconds, and so loses its place in the
     /// server's queue. A wait with a timeout is not restarted in this way, and keeps its place.
@@ -121,14 +122,15 @@ impl NamedLock {
         self
     }
 
-    /// Allows a section to run inside another section that holds the same lock, like
-    /// [`NamedLock::reentrant`](crate::NamedLock::reentrant).
+    /// Allows a section to run inside another section that holds the same lock. See the blocking
+    /// [`NamedLock::reentrant`](crate::NamedLock::reentrant) for details.
     pub const fn reentrant(mut self) -> Self {
         self.0.reentrant = true;
         self
     }
 
-    /// Sets how long the session may be idle, like [`NamedLock::idle_limit`](crate::NamedLock::idle_limit).
+    /// Sets how long the session may be idle while it holds the lock. See the blocking
+    /// [`NamedLock::idle_limit`](crate::NamedLock::idle_limit) for details.
     pub const fn idle_limit(mut self, limit: Duration) -> Self {
         self.0.idle_limit = Some(limit);
         self
@@ -168,8 +170,8 @@ impl NamedLock {
         async move { section.await?.into_result() }
     }
 
-    /// Runs a section like [`run`](Self::run), on a connection that is wrapped in your own type. `work` receives
-    /// `outer` instead of the connection.
+    /// Runs a section on a connection that is wrapped in your own type. This method works like [`run`](Self::run), but
+    /// `work` receives `outer` instead of the connection.
     ///
     /// See the blocking [`NamedLock::run_within`](crate::NamedLock::run_within) for the requirements on
     /// `to_connection`.

@@ -24,8 +24,8 @@ pub(crate) async fn current_database<D: Driver<C>, C>(conn: &mut C) -> Result<Op
     Ok(names.into_iter().flatten().next().map(|name| String::from_utf8_lossy(&name).into_owned()))
 }
 
-/// Returns the versions that Diesel has recorded. Unlike Diesel's harness, this function creates no table, so it needs
-/// no lock.
+/// Returns the migration versions that Diesel has recorded. Unlike Diesel's harness, this function creates no table, so
+/// it needs no lock.
 pub(crate) async fn applied_versions<D: Driver<C>, C>(conn: &mut C) -> QueryResult<Vec<MigrationVersion<'static>>> {
     let versions: Vec<Vec<u8>> =
         D::rows(conn, sql::<Binary>("SELECT CAST(version AS BINARY) FROM __diesel_schema_migrations")).await?;

@@ -128,9 +128,9 @@ where
         self.pooled_mut().active.still_holds()
     }
 
-    /// Moves the connection to a new thread that pings it periodically, like
-    /// [`NamedLockGuard::keep_alive`](crate::NamedLockGuard::keep_alive). After this call, the guard always releases
-    /// its lock instead of handing it off.
+    /// Moves the connection to a new thread that pings it periodically. After this call, the guard always releases its
+    /// lock instead of handing it off. See [`NamedLockGuard::keep_alive`](crate::NamedLockGuard::keep_alive) for
+    /// details.
     ///
     /// # Errors
     ///

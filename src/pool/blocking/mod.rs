@@ -239,8 +239,8 @@ where
         self.run_transaction(&NamedLock::new(name)?.timeout(timeout), work)
     }
 
-    /// Runs `work` under `lock` on a connection of the pool, like [`NamedLock::run`]. The caller occupies no connection
-    /// while it waits in the queue.
+    /// Runs `work` under `lock` on a connection of the pool. The caller occupies no connection while it waits in the
+    /// queue. See [`NamedLock::run`] for details.
     ///
     /// ```no_run
     /// # use diesel::{MysqlConnection, prelude::*, r2d2::ConnectionManager};
@@ -265,8 +265,8 @@ where
         PooledSection::new(self, lock)?.run(work)?.into_result()
     }
 
-    /// Runs `work` if the lock is free, like [`try_with_named_lock`](Self::try_with_named_lock). The timeout of `lock`
-    /// is ignored.
+    /// Runs `work` if the lock is free. The timeout of `lock` is ignored. See
+    /// [`try_with_named_lock`](Self::try_with_named_lock) for details.
     ///
     /// # Errors
     ///

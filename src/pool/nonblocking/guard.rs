@@ -68,8 +68,8 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledGuard<P, DB> {
         pooled.release_or_hand_off(&locks.0.hand_offs, lock.names(), ()).await.error.map_or(Ok(()), Err)
     }
 
-    /// Runs `work` inside a transaction, like
-    /// [`NamedLockGuard::transaction`](crate::nonblocking::NamedLockGuard::transaction).
+    /// Runs `work` inside a transaction. See
+    /// [`NamedLockGuard::transaction`](crate::nonblocking::NamedLockGuard::transaction) for details.
     ///
     /// If the future is dropped, the connection is marked as broken.
     ///
@@ -102,8 +102,8 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledGuard<P, DB> {
         self.pooled.active.still_holds().await
     }
 
-    /// Moves the connection to a new task that pings it periodically, like
-    /// [`NamedLockGuard::keep_alive`](crate::nonblocking::NamedLockGuard::keep_alive).
+    /// Moves the connection to a new task that pings it periodically. See
+    /// [`NamedLockGuard::keep_alive`](crate::nonblocking::NamedLockGuard::keep_alive) for details.
     ///
     /// # Errors
     ///

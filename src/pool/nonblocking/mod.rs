@@ -210,8 +210,8 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> NamedLockPool<P, DB> {
         async move { section?.run_transaction(work).await }
     }
 
-    /// Runs `work` under `lock` on a connection of the pool, like [`NamedLock::run`]. The caller occupies no connection
-    /// while it waits in the queue.
+    /// Runs `work` under `lock` on a connection of the pool. The caller occupies no connection while it waits in the
+    /// queue. See [`NamedLock::run`] for details.
     ///
     /// # Errors
     ///
@@ -230,8 +230,8 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> NamedLockPool<P, DB> {
         async move { section?.run(work).await?.into_result() }
     }
 
-    /// Runs `work` if the lock is free, like [`try_with_named_lock`](Self::try_with_named_lock). The timeout of `lock`
-    /// is ignored.
+    /// Runs `work` if the lock is free. The timeout of `lock` is ignored. See
+    /// [`try_with_named_lock`](Self::try_with_named_lock) for details.
     ///
     /// # Errors
     ///

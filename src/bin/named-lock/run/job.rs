@@ -56,7 +56,7 @@ pub struct JobOptions {
     pub per_database: bool,
 
     /// The exit status to use if the job has already succeeded for this period or key. A status of 0 also suppresses
-    /// the message [default: --conflict-exit-code]
+    /// the message that says why the command was skipped [default: --conflict-exit-code]
     #[arg(long, value_name = "STATUS", requires = "job")]
     pub done_exit_code: Option<u8>,
 
@@ -65,7 +65,7 @@ pub struct JobOptions {
     #[arg(long, value_name = "TIME", value_parser = positive_duration, requires = "job")]
     retry_backoff: Option<Duration>,
 
-    /// Give up on a period or a key after N attempts, counted across all hosts [default: no limit]
+    /// Make at most N attempts for the same period or key, counted across all hosts [default: no limit]
     #[arg(long, value_name = "N", requires = "job")]
     max_attempts: Option<u32>,
 }

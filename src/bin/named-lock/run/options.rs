@@ -67,7 +67,7 @@ pub struct RunOptions {
     timeout: Option<Duration>,
 
     /// The exit status to use if the lock was not free in time, or the job is not due. A status of 0 also suppresses
-    /// the message
+    /// the message that says why the command was skipped
     #[arg(short = 'E', long, value_name = "STATUS", default_value_t = exit_status::NOT_ACQUIRED)]
     pub conflict_exit_code: u8,
 
