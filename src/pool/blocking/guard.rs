@@ -130,7 +130,7 @@ where
 
     /// Moves the connection to a new thread that pings it periodically. After this call, the guard always releases its
     /// lock instead of handing it off. See [`NamedLockGuard::keep_alive`](crate::NamedLockGuard::keep_alive) for
-    /// details.
+    /// how the pings work.
     ///
     /// # Errors
     ///

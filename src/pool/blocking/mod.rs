@@ -240,7 +240,7 @@ where
     }
 
     /// Runs `work` under `lock` on a connection of the pool. The caller occupies no connection while it waits in the
-    /// queue. See [`NamedLock::run`] for details.
+    /// queue. See [`NamedLock::run`] for how a section runs.
     ///
     /// ```no_run
     /// # use diesel::{MysqlConnection, prelude::*, r2d2::ConnectionManager};
@@ -265,8 +265,8 @@ where
         PooledSection::new(self, lock)?.run(work)?.into_result()
     }
 
-    /// Runs `work` if the lock is free. The timeout of `lock` is ignored. See
-    /// [`try_with_named_lock`](Self::try_with_named_lock) for details.
+    /// Runs `work` if the lock is free. This method works like [`try_with_named_lock`](Self::try_with_named_lock), so
+    /// the timeout of `lock` is ignored.
     ///
     /// # Errors
     ///

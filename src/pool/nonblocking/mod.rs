@@ -211,7 +211,7 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> NamedLockPool<P, DB> {
     }
 
     /// Runs `work` under `lock` on a connection of the pool. The caller occupies no connection while it waits in the
-    /// queue. See [`NamedLock::run`] for details.
+    /// queue. See [`NamedLock::run`] for how a section runs.
     ///
     /// # Errors
     ///
@@ -230,8 +230,8 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> NamedLockPool<P, DB> {
         async move { section?.run(work).await?.into_result() }
     }
 
-    /// Runs `work` if the lock is free. The timeout of `lock` is ignored. See
-    /// [`try_with_named_lock`](Self::try_with_named_lock) for details.
+    /// Runs `work` if the lock is free. This method works like [`try_with_named_lock`](Self::try_with_named_lock), so
+    /// the timeout of `lock` is ignored.
     ///
     /// # Errors
     ///
