@@ -28,8 +28,8 @@ impl IdleScope {
         if limit.is_some() { Self { address: address(conn), limit } } else { Self::current() }
     }
 
-    /// Runs `future` in this scope. The future is borrowed so that this wrapper does not bring nested sections closer
-    /// to the compiler's recursion limit.
+    /// Runs `future` in this scope. The future is borrowed because owning it would nest its type more deeply, and
+    /// nested sections would then reach the compiler's recursion limit sooner.
     pub(crate) fn run<F: Future>(self, future: Pin<&mut F>) -> TaskLocalFuture<Self, Pin<&mut F>> {
         CURRENT.scope(self, future)
     }

@@ -1,5 +1,5 @@
-//! The steps of a run that blocking and async jobs share. The callers in `blocking` and `nonblocking` acquire the locks
-//! and run the closure.
+//! The steps of a job's run. Blocking and async jobs share this code. The callers in `blocking` and `nonblocking`
+//! acquire the locks and run the closure.
 //!
 //! Every run, in every version of this crate, holds the job's lock while it reads the ledger and records its start. A
 //! run with `lock_per_key` acquires its key lock first, and stores the name of the key lock in the key's row. The run

@@ -146,8 +146,8 @@ impl SingletonJob {
 
     /// Returns the values that the start of a run writes: first for the job row, then for the key row or period row.
     fn start_values(&self, snapshot: &Snapshot, is_in_job_row: bool) -> [Values; 2] {
-        // Normally, `key_lock` is stored only if the lock differs from the job's name. But a key's run that is not
-        // written to the job row always stores its lock, because version 0.2.0 would otherwise consider the run
+        // Normally, `key_lock` is stored only if the lock differs from the job's name. But if the run is not
+        // written to the job row, we always store `key_lock`, because version 0.2.0 would otherwise consider the run
         // abandoned.
         let lock = Some(self.lock_name()).filter(|lock| lock != self.name() || !is_in_job_row);
         let next_run = |row: Option<&Row>| row.map_or(1, |row| row.runs.saturating_add(1));

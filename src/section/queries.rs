@@ -116,9 +116,9 @@ pub(crate) async fn ping<D: Driver<C>, C>(conn: &mut C) -> QueryResult<()> {
 /// This function sets `is_required` once it has seen the server accept writes, because a server that becomes read-only
 /// later may be a demoted primary.
 ///
-/// `innodb_read_only` changes only with a restart, and querying this variable each time would fill MariaDB's slow log.
-/// Set `was_checked` if this session was checked before. On MariaDB, the variable is then queried only to confirm that
-/// a read-only server has become writable.
+/// `innodb_read_only` changes only with a restart, and querying this variable at every ping would fill MariaDB's slow
+/// log. Set `was_checked` if this session was checked before. On MariaDB, `innodb_read_only` is then queried only to
+/// confirm that a read-only server has become writable.
 pub(crate) async fn is_writable<D: Driver<C>, C>(
     conn: &mut C,
     is_required: &AtomicBool,

@@ -140,8 +140,8 @@ pub(crate) struct CloseOnDrop<P: AsyncAccess> {
     tracker: LockTracker,
     /// The runtime in which this value was created, if any.
     runtime: Option<runtime::Handle>,
-    /// Tracks the sessions that cancelled waits have left on the server. Set only if the connection belongs to a
-    /// `NamedLockPool`.
+    /// Tracks the sessions that are still on the server after their waits were cancelled. Set only if the connection
+    /// belongs to a `NamedLockPool`.
     closing: Option<Arc<ClosingSessions>>,
 }
 
