@@ -16,9 +16,10 @@ static MULTI_PRIMARY: SharedCluster<[Server; 3]> = SharedCluster::new(|| start_g
 
 /// Runs `test` on the shared multi-primary group. Does nothing on MariaDB, which has no Group Replication.
 fn on_multi_primary(test: impl FnOnce(&mut [Server; 3])) {
-    if !Product::wanted().is_mariadb() {
-        MULTI_PRIMARY.with(test);
+    if Product::wanted().is_mariadb() {
+        return skip("MySQL");
     }
+    MULTI_PRIMARY.with(test);
 }
 
 #[test]
