@@ -1,8 +1,10 @@
 //! Reserves loopback ports, so that no two tests choose the same one.
 
 use std::hash::{BuildHasher, Hasher, RandomState};
-use std::net::{TcpListener, UdpSocket};
+use std::net::{SocketAddr, UdpSocket};
 use std::{io, mem};
+
+use socket2::{Domain, Socket, Type};
 
 /// A reserved TCP port. No test in any process chooses the port while this value exists, even if the port's server is
 /// not listening yet or is down.
@@ -32,8 +34,18 @@ impl Port {
     }
 }
 
+/// Returns whether a server could listen on the TCP port.
+///
+/// The check binds the port but must not listen on it. If another thread starts a process meanwhile, that process keeps
+/// a copy of the socket open until it calls `exec`, and a listening copy would make the port unusable for that time. A
+/// socket that is only bound, with `SO_REUSEADDR`, does not block a server on Linux.
 pub(crate) fn is_free(port: u16) -> bool {
-    TcpListener::bind(("127.0.0.1", port)).is_ok()
+    let bind = || {
+        let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
+        socket.set_reuse_address(true)?;
+        socket.bind(&SocketAddr::from(([127, 0, 0, 1], port)).into())
+    };
+    bind().is_ok()
 }
 
 /// Returns a loopback port that is currently free. No other test gets that port until this process ends.
@@ -50,6 +62,8 @@ pub fn free_port() -> io::Result<u16> {
 
 #[cfg(test)]
 mod tests {
+    use std::{net::TcpListener, process::Command, thread};
+
     use super::*;
 
     #[test]
@@ -57,5 +71,25 @@ mod tests {
         let port = Port::claim().unwrap();
         assert!(is_free(port.number));
         assert!(Port::claim_this(port.number).is_none());
+    }
+
+    #[test]
+    fn port_with_a_listener_is_not_free() {
+        let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
+        assert!(!is_free(listener.local_addr().unwrap().port()));
+    }
+
+    #[test]
+    fn checking_a_port_leaves_it_free_even_while_another_thread_starts_processes() {
+        let port = Port::claim().unwrap();
+        let starter = thread::spawn(|| {
+            for _ in 0..200 {
+                Command::new("true").status().unwrap();
+            }
+        });
+        while !starter.is_finished() {
+            assert!(is_free(port.number));
+        }
+        starter.join().unwrap();
     }
 }
