@@ -47,7 +47,9 @@
 //! # }
 //! ```
 //!
-//! To use a different lock name, put `NamedLock::new("shop:schema")?` in place of `database_lock(conn)?`.
+//! To use a different lock name, put `NamedLock::new("shop:schema")?.idle_limit(migration::IDLE_LIMIT)` in place of
+//! `database_lock(conn)?`. Without that [idle limit](IDLE_LIMIT), a host that vanishes keeps the lock until
+//! `wait_timeout` expires, by default after 8 hours.
 //!
 //! # What a migration leaves in its session
 //!
@@ -102,6 +104,10 @@
 //! }
 //! ```
 //!
+//! **Either way, reverting all migrations drops this crate's tables, and with them your fencing tokens and job runs.**
+//! To keep the tables, copy this crate's SQL and make its `down.sql` files do nothing, as
+//! [the guide](crate::docs::migrations#diesels-command-line) shows.
+//!
 //! # Batches, and `KILL QUERY`
 //!
 //! Diesel sends a file of SQL as one batch. If `KILL QUERY` interrupts the batch between two statements, the server
@@ -109,9 +115,9 @@
 //! The lock stays held until one side times out, by default after 8 hours (`wait_timeout`). Any `batch_execute` of
 //! several statements has this fault, on MariaDB and on MySQL, with or without this crate.
 //!
-//! To end such a hang, [`database_lock`] lowers the session's timeouts to [`IDLE_LIMIT`]. After that time, the server
-//! closes the connection, which fails the migration and frees the lock. A statement that runs for longer than the limit
-//! is not affected.
+//! To end such a hang, a section under [`database_lock`] lowers the session's timeouts to [`IDLE_LIMIT`]. After that
+//! time, the server closes the connection, which fails the migration and frees the lock. A statement that runs for
+//! longer than the limit is not affected.
 //!
 //! # Limitations
 //!
@@ -256,7 +262,8 @@ pub trait MigrationExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> + 
     ///
     /// # Errors
     ///
-    /// Returns [`MigrationError::Lock`], [`MigrationError::Lost`], or any error of [`revert_last`].
+    /// Returns [`MigrationError::Lock`], [`MigrationError::NoDatabase`], [`MigrationError::Lost`], or any error of
+    /// [`revert_last`].
     fn revert_last_migration_locked<S>(
         &mut self,
         source: S,
@@ -285,7 +292,8 @@ pub trait MigrationExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> + 
     ///
     /// # Errors
     ///
-    /// Returns [`MigrationError::Lock`], [`MigrationError::Lost`], or any error of [`revert_all`].
+    /// Returns [`MigrationError::Lock`], [`MigrationError::NoDatabase`], [`MigrationError::Lost`], or any error of
+    /// [`revert_all`].
     fn revert_all_migrations_locked<S>(
         &mut self,
         source: S,
@@ -315,7 +323,8 @@ pub trait MigrationExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> + 
     ///
     /// # Errors
     ///
-    /// Returns [`MigrationError::Lock`], [`MigrationError::Lost`], or any error of [`redo_last`].
+    /// Returns [`MigrationError::Lock`], [`MigrationError::NoDatabase`], [`MigrationError::Lost`], or any error of
+    /// [`redo_last`].
     fn redo_last_migration_locked<S>(
         &mut self,
         source: S,
@@ -341,8 +350,9 @@ impl<DB: NamedLockBackend, C: NamedLockConnection<DB> + MigrationHarness<DB> + '
 /// longer than the limit without sending a statement, or if the network stalls for that long. The migration may then be
 /// applied but not recorded, so that the next start runs it again.
 ///
-/// For a longer limit, begin the migration with `SET SESSION wait_timeout = 600`, or call [`run_pending`] under a lock
-/// with that limit. In either case, also raise the timeout for acquiring the lock well above the new limit:
+/// For a longer limit, begin the migration with `SET SESSION wait_timeout = 600`, which also applies to the later
+/// migrations of the same call. Or call [`run_pending`] under a lock with that limit. In either case, also raise the
+/// timeout for acquiring the lock well above the new limit:
 ///
 /// ```no_run
 /// # use std::time::Duration;
