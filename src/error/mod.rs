@@ -237,11 +237,13 @@ pub enum NamedLockError {
     /// The closure has run, but afterwards the server did not confirm that this session still held the lock. Another
     /// session may have held the lock while the closure ran.
     ///
-    /// This session no longer holds the lock. If the session had to be killed, the lock becomes free once the server
-    /// has cleaned up the session, which takes a few milliseconds.
+    /// Normally, this session no longer holds the lock. If the session had to be killed, the lock becomes free once the
+    /// server has cleaned up the session, which takes a few milliseconds.
     ///
-    /// In two cases, the lock stays held for longer:
+    /// The lock can stay held for longer, for example in these cases:
     ///
+    /// * A network partition has cut the connection, and the server has not noticed. The session holds the lock until
+    ///   its [idle limit](crate::NamedLock::idle_limit) or `wait_timeout` expires.
     /// * The closure replaced its connection with a dead connection, whose id can't be queried. The original session
     ///   holds the lock until the original connection is dropped.
     /// * The closure used `execute` to call a stored procedure that returns rows, and the client library is

@@ -31,7 +31,8 @@ impl NamedLock {
     ///
     /// If the server does not confirm the release, the crate kills the session and marks the connection as broken, so
     /// that a pool closes the connection. Killing the session frees the lock within milliseconds, but possibly after
-    /// this method has returned.
+    /// this method has returned. [In some cases](NamedLockError::Lost), such as a network partition, the lock stays
+    /// held for longer.
     ///
     /// If a statement has failed during the section, the crate
     /// [clears Diesel's statement cache](crate::docs::transactions#after-a-failed-statement), because the cached
@@ -183,8 +184,10 @@ impl NamedLock {
     /// Returns the same errors as [`run`](Self::run), and also Diesel's errors from `BEGIN` and `COMMIT`.
     ///
     /// If this method returns [`Lost`](NamedLockError::Lost), **the transaction has already been committed**, so a
-    /// retry would write the data twice. The exception is a `Lost` that `work` itself has returned. See
-    /// [what is written after an error](crate::docs::transactions#what-is-written-after-an-error).
+    /// retry would write the data twice. This does not apply to a `Lost` that `work` itself has returned. Nor does it
+    /// apply to a [`reentrant`](Self::reentrant) section inside an outer transaction, whose writes are committed only
+    /// if that transaction commits. See [what is written after an
+    /// error](crate::docs::transactions#what-is-written-after-an-error).
     pub fn run_transaction<C, T, E, F>(&self, conn: &mut C, work: F) -> Result<T, E>
     where
         C: AnyConnection,

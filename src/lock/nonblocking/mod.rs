@@ -262,8 +262,10 @@ impl NamedLock {
     /// Returns the same errors as [`run`](Self::run), and also Diesel's errors from `BEGIN` and `COMMIT`.
     ///
     /// If this method returns [`Lost`](NamedLockError::Lost), **the transaction has already been committed**, so a
-    /// retry would write the data twice. The exception is a `Lost` that `work` itself has returned. See
-    /// [what is written after an error](crate::docs::transactions#what-is-written-after-an-error).
+    /// retry would write the data twice. This does not apply to a `Lost` that `work` itself has returned. Nor does it
+    /// apply to a [`reentrant`](Self::reentrant) section inside an outer transaction, whose writes are committed only
+    /// if that transaction commits. See [what is written after an
+    /// error](crate::docs::transactions#what-is-written-after-an-error).
     pub fn run_transaction<'a, 'c, C, T, E, F>(
         &self,
         conn: &'c mut C,
