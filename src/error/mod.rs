@@ -86,7 +86,7 @@ pub enum NamedLockError {
         /// [`NamedLockPool`](crate::pool::NamedLockPool).
         in_checkout: Duration,
         /// The session that held the lock right after the timeout, with the details that the server shows. `None` if
-        /// the lock was free again by then.
+        /// the lock was free again by then, or if the lookup failed.
         ///
         /// If the timeout expired while the section was queued behind other threads of this process, the server is not
         /// queried. The field then contains only the connection id of the section that holds the lock. The field is

@@ -189,7 +189,7 @@ pub enum JobError {
         /// The key that has not run.
         key: String,
         /// The session that holds the lock, or `None` if the lock had been released by the time the holder was looked
-        /// up.
+        /// up, or if the lookup failed.
         holder: Option<Box<SessionInfo>>,
     },
 

@@ -36,7 +36,7 @@ pub enum JobOutcome<T> {
     /// checking whether it is due.
     ///
     /// The value describes the holder of the lock, as far as the server shows it. It is `None` if the lock had been
-    /// released by the time the holder was looked up.
+    /// released by the time the holder was looked up, or if the lookup failed.
     ///
     /// **The holder may be running a different key of the job**, unless the job has
     /// [`lock_per_key`](crate::job::SingletonJob::lock_per_key) or

@@ -206,10 +206,14 @@ impl NamedLock {
 
     /// Makes a section wait for the lock without a timeout.
     ///
-    /// The wait normally ends when the lock is granted. The only other things that end it are a deadlock that the
-    /// server detects, a `KILL`, a lost connection, and the session's time limit for statements. If that time limit
-    /// expires, the section fails with [`NamedLockError::Interrupted`]. On MariaDB, that limit is `max_statement_time`.
-    /// On MySQL, it is `max_execution_time`, which normally does not end the wait before 49 days have passed.
+    /// The wait normally ends when the lock is granted. It can also end with an error, for example because of a
+    /// deadlock that the server detects, a `KILL`, a lost connection, or the session's time limit for statements. If
+    /// that time limit expires, the section fails with [`NamedLockError::Interrupted`]. On MariaDB, that limit is
+    /// `max_statement_time`. On MySQL, it is `max_execution_time`, which normally does not end the wait before 49 days
+    /// have passed.
+    ///
+    /// In a [`NamedLockPool`](crate::pool::NamedLockPool), the wait also ends if the checkout of a connection fails
+    /// ([`NamedLockError::NoConnection`]), or if the blocking pool finds a deadlock in its queue.
     ///
     /// ```
     /// # use diesel_named_lock::NamedLock;

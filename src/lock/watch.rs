@@ -106,7 +106,9 @@ impl Watch {
     }
 
     /// Returns how long ago the last successful ping was sent. If no ping has succeeded yet, returns the time since the
-    /// watch was started.
+    /// watch was started. That result does not include any time for which the session was idle before
+    /// [`keep_alive_while`](crate::NamedLockExt::keep_alive_while) was called, so the server may close the session
+    /// sooner than the result suggests.
     ///
     /// Once the returned time exceeds the session's [`IdleLimit`](crate::IdleLimit), the server may have granted the
     /// lock to another session.

@@ -107,10 +107,11 @@ use crate::{
 ///   together with the lock. This happens even if the pool's manager is [`CleanSessions`]. The next section then reads
 ///   uncommitted data, and its own `BEGIN` commits that data. Checking for an open transaction on MySQL would cost one
 ///   more statement per hand-off. On MariaDB without group confirmation, the pool detects the open transaction, and
-///   releases the lock instead of handing it off.
+///   releases the lock instead of handing it off. But the transaction stays open for the connection's next user, unless
+///   the pool's manager is [`CleanSessions`].
 /// * A section with several locks ([`NamedLock::all_of`]) queues for each of those locks, but neither gives nor
-///   receives hand-offs. A section with an [idle limit](NamedLock::idle_limit) does not give or receive hand-offs
-///   either.
+///   receives hand-offs. A section with an [idle limit](NamedLock::idle_limit) or a [`reentrant`](NamedLock::reentrant)
+///   lock does not give or receive hand-offs either.
 pub struct NamedLockPool<M: ManageConnection>(Arc<Shared<M>>);
 
 struct Shared<M: ManageConnection> {
