@@ -94,7 +94,8 @@ pub struct JobRun {
 #[non_exhaustive]
 pub struct JobStatus {
     /// The number of runs that were started for the requested key, or for the whole job if no key was requested. Once
-    /// a job has periods, the runs of its keys no longer add to the job's count.
+    /// a job has periods, the runs of its keys no longer add to the job's count, unless those runs use
+    /// [`at_most_every`](crate::job::SingletonJob::at_most_every).
     pub runs: u64,
     /// When the last run started.
     pub started: SystemTime,

@@ -366,8 +366,8 @@ impl SingletonJob {
     }
 
     /// Disables retries after a failure, so that a failed run delays the next run just as a successful one does. After
-    /// a failure, the job is not due until its period or interval is over, and a key whose run has failed is never
-    /// due again.
+    /// a failure, the job is not due until its period or interval is over, and a key whose run has failed does not
+    /// become due again by itself. To allow another run, call [`make_due`](Self::make_due).
     ///
     /// By default, the job is immediately due again after a failure, and runs the next time that a machine calls it.
     pub fn no_retry_after_failure(mut self) -> Self {
