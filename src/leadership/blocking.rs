@@ -80,8 +80,8 @@ impl<C: AnyConnection + Send + 'static> LeaderElection<C> {
     /// The leader pings its session three times per idle limit. A waiting candidate restarts its wait on the server
     /// once per idle limit, so that a firewall does not drop its connection as idle.
     ///
-    /// The limit must be from 1 second to 365 days, in whole seconds. With any other value, the campaign returns an
-    /// error before it does any I/O.
+    /// The limit must be from 1 second to 365 days, and is rounded down to whole seconds. If it is outside that range,
+    /// the campaign returns an error before it does any I/O.
     ///
     /// Defaults to 15 seconds.
     #[must_use]

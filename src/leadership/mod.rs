@@ -44,8 +44,9 @@
 //!   leader. After a failover, a candidate on the new server becomes the leader. But if the old server keeps running
 //!   and stays writable, the old leader's session survives, and **the old leader keeps leading until its connection is
 //!   closed**. So your failover must make the old server read-only or close that server's connections. If your failover
-//!   does neither, writers must check [the term](Leadership::term). A [`Quorum`](crate::quorum::Quorum) has a single
-//!   leader regardless of failovers.
+//!   does neither, writers must check [the term](Leadership::term). The lock of a [`Quorum`](crate::quorum::Quorum)
+//!   survives a failover. But a holder that has lost that lock may overlap the next holder, so you must still [protect
+//!   your data](crate::quorum::Quorum#what-it-does-not-promise).
 //! * If the leader's whole machine is suspended, the leader notices a lost lock only at the first ping after the
 //!   machine resumes. The leader can't detect the loss from the elapsed time, because on Linux the clock behind
 //!   [`Instant`](std::time::Instant) stops while a machine is suspended.

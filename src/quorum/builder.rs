@@ -67,8 +67,9 @@ where
     }
 
     /// Sets how long a node may take to provide a connection, to acquire a lock without waiting, or to release a lock.
-    /// If a node takes longer, it counts as [`Silent`](super::NodeState::Silent), and the section continues without it.
-    /// Later sections skip the node until it responds again.
+    /// If a node takes longer, the section continues without it. The node counts as
+    /// [`Silent`](super::NodeState::Silent), or as [`Failed`](super::NodeState::Failed) if the checkout from its pool
+    /// has timed out. Later sections skip the node until it responds again, unless its pool was merely full.
     ///
     /// Defaults to [`Quorum::DEFAULT_ANSWER_WITHIN`].
     pub fn answer_within(mut self, time: Duration) -> Self {

@@ -149,7 +149,7 @@ where
     ///
     /// The guard keeps trying to acquire the lock on nodes that lost it or were unusable at the start. When such a node
     /// grants the lock, it does not count immediately. A majority of the nodes must first confirm that they still hold
-    /// the lock, which takes one third or two thirds of the idle limit.
+    /// the lock, which normally takes at most a third of the idle limit after the grant.
     #[must_use]
     pub fn nodes(&self) -> Vec<&str> {
         self.attempt.member_names()
