@@ -53,7 +53,7 @@ pub struct RunOptions {
     #[arg(short, long, group = "several")]
     shared: bool,
 
-    /// Take an exclusive lock. This is the default
+    /// Take an exclusive lock. This is the default, but giving the option changes the counter that --fenced uses
     #[arg(short = 'x', visible_short_alias = 'e', long, conflicts_with = "several")]
     pub exclusive: bool,
 
@@ -67,7 +67,8 @@ pub struct RunOptions {
     timeout: Option<Duration>,
 
     /// The exit status to use if the lock was not free in time, or the job is not due. A status of 0 also suppresses
-    /// the message that says why the command was skipped
+    /// the message that says why the command was skipped. This option does not apply if the key of --once-for has not
+    /// succeeded and is not running elsewhere. The status is then 75
     #[arg(short = 'E', long, value_name = "STATUS", default_value_t = exit_status::NOT_ACQUIRED)]
     pub conflict_exit_code: u8,
 
@@ -80,7 +81,8 @@ pub struct RunOptions {
     pub verbose: bool,
 
     /// Pass a fencing token to the command in the variable NAMED_LOCK_TOKEN. The token is a number that grows with
-    /// each holder of this lock, so other systems can use it to reject late writes from an earlier holder. Needs
+    /// each holder of this lock, so other systems can use it to reject late writes from an earlier holder. Runs with -x
+    /// use a separate counter, so give -x to all runs of a name or to none. Otherwise tokens can go backwards. Needs
     /// the table that `named-lock init --apply` creates. Can't be combined with --permits or --shared
     #[arg(long, conflicts_with = "several")]
     pub fenced: bool,
