@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use diesel::{connection::SimpleConnection, prelude::*, r2d2::Pool, sql_query};
+use diesel::{connection::SimpleConnection, prelude::*, r2d2::Pool};
 use diesel_named_lock::{
     job::{JobOutcome, JobState, SingletonJob},
     migration::{MIGRATIONS, MigrationExt},
@@ -15,12 +15,11 @@ use testkit::{
     clusters::{connect_to, in_parallel, start},
     common::*,
     database::database,
-    failing::*,
     proxy::Proxy,
 };
 
 use crate::copied::{
-    bounded_run::run_for_at_most, front_page, nightly, service, timer::invoices_at_midnight, two_schedules::back_up,
+    bounded_run::run_for_at_most, front_page, nightly, timer::invoices_at_midnight, two_schedules::back_up,
 };
 
 const MIDNIGHT: u32 = 1_900_022_400;
@@ -128,61 +127,6 @@ fn max_attempts_limits_how_often_hanging_work_is_started() {
         run_for_at_most(Duration::from_millis(10), &job, &mut conn, move |_| Ok(never.recv()?)).is_err()
     });
     assert_eq!(has_hung, [true, true, true, false, false]);
-}
-
-#[test]
-fn the_service_retries_its_job_after_a_failed_query() {
-    assert_no_hang(|| {
-        let database = database();
-        database.connect().run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap();
-        let pool = Pool::new(Manager::new(&database.url)).unwrap();
-        let failed = service::tick(&pool, &database.url, |conn| failing_query(conn).map(|_| 0));
-        assert!(failed.unwrap_err().to_string().contains("out of range"));
-        let retried = service::tick(&pool, &database.url, |conn| succeeding_query(conn).map(|_| 1));
-        assert_eq!(retried.unwrap(), JobOutcome::Ran(1));
-    });
-}
-
-#[test]
-fn the_service_does_not_copy_rows_twice_if_the_server_finishes_the_statement_of_a_dead_process() {
-    let database = database();
-    let mut conn = database.connect();
-    conn.run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap();
-    conn.batch_execute("CREATE TABLE orders (id INT); CREATE TABLE copies (id INT); INSERT INTO orders VALUES (1)")
-        .unwrap();
-    // This row lock keeps each `INSERT … SELECT` running until the commit below.
-    let mut row_holder = database.connect();
-    row_holder.batch_execute("BEGIN; SELECT * FROM orders FOR UPDATE").unwrap();
-    let start_tick = |url: String| {
-        let (started, session) = mpsc::channel();
-        let tick = thread::spawn(move || {
-            let pool = Pool::builder().max_size(1).build(Manager::new(&url)).unwrap();
-            service::tick(&pool, &url, |conn| {
-                started.send(id(conn)).unwrap();
-                match number(conn, "SELECT COUNT(*) AS number FROM copies") {
-                    Some(0) => sql_query("INSERT INTO copies SELECT * FROM orders").execute(conn),
-                    _ => Ok(0),
-                }
-            })
-        });
-        let session = session.recv_timeout(PATIENCE).expect("the job starts");
-        wait_until_running(session, "^INSERT INTO copies");
-        (tick, session)
-    };
-
-    let proxy = Proxy::to(server());
-    let (killed, killed_session) = start_tick(proxy.url().replace("/test", &format!("/{}", database.name)));
-    // Simulate `kill -9` of the process by closing all of its connections, which looks the same to the server.
-    proxy.close();
-    killed.join().unwrap().unwrap_err();
-    assert_free_soon(
-        SingletonJob::new("shop:clean-up").unwrap().per_database().lock_name_on(&mut conn).unwrap().as_str(),
-    );
-    let (retry, _) = start_tick(database.url.clone());
-    row_holder.batch_execute("COMMIT").unwrap();
-    assert_eq!(retry.join().unwrap().unwrap(), JobOutcome::Ran(1));
-    wait_until("the dead process's session to end", || !is_alive(killed_session));
-    assert_eq!(number(&mut conn, "SELECT COUNT(*) AS number FROM copies"), Some(1));
 }
 
 #[test]

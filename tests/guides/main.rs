@@ -6,4 +6,5 @@ mod jobs;
 mod migrations;
 mod nonblocking;
 mod sections;
+mod service;
 mod sql_and_grants;

@@ -20,7 +20,7 @@ pub mod service {
 
     type Error = Box<dyn std::error::Error + Send + Sync>;
 
-    const MINUTE: Duration = Duration::from_secs(60);
+    const HOUR: Duration = Duration::from_secs(3600);
 
     // `service.rs` is only a part of its recipe. The rest is a `main` that never returns, which a test can't call.
     include!("service.rs");

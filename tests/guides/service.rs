@@ -1,0 +1,120 @@
+//! Tests the job of "A complete service" in docs/migrations.md.
+
+use std::{
+    sync::mpsc,
+    thread::{self, JoinHandle},
+};
+
+use diesel::{connection::SimpleConnection, prelude::*, r2d2::Pool, sql_query};
+use diesel_named_lock::{
+    job::{JobOutcome, SingletonJob},
+    migration::{MIGRATIONS, MigrationExt},
+};
+use testkit::{
+    common::*,
+    database::{Database, database},
+    failing::*,
+    proxy::Proxy,
+};
+
+use crate::copied::service::tick;
+
+/// Creates a database with the ledger, a table `orders` of one row, and an empty table `copies`.
+fn shop() -> Database {
+    let database = database();
+    let mut conn = database.connect();
+    conn.run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap();
+    conn.batch_execute("CREATE TABLE orders (id INT); CREATE TABLE copies (id INT); INSERT INTO orders VALUES (1)")
+        .unwrap();
+    database
+}
+
+/// A host whose job is in the middle of a statement, which waits for the row of `orders`.
+struct BlockedHost {
+    /// Carries all of the host's connections.
+    proxy: Proxy,
+    /// The session that runs the statement.
+    session: u64,
+    /// The statement continues when this connection commits.
+    row_holder: MysqlConnection,
+    /// Returns whether the host's call has succeeded.
+    call: JoinHandle<bool>,
+}
+
+/// Starts the job on a new host, and waits until `work` is running a statement that matches `pattern`.
+fn block_host(database: &Database, work: fn(&mut MysqlConnection) -> QueryResult<usize>, pattern: &str) -> BlockedHost {
+    let mut row_holder = database.connect();
+    row_holder.batch_execute("BEGIN; SELECT * FROM orders FOR UPDATE").unwrap();
+    let proxy = Proxy::to(server());
+    let url = proxy.url().replace("/test", &format!("/{}", database.name));
+    let (started, session) = mpsc::channel();
+    let call = thread::spawn(move || {
+        let pool = Pool::builder().max_size(1).build(Manager::new(url)).unwrap();
+        let outcome = tick(&pool, |conn| {
+            started.send(id(conn)).unwrap();
+            work(conn)
+        });
+        outcome.is_ok()
+    });
+    let session = session.recv_timeout(PATIENCE).expect("the job starts");
+    wait_until_running(session, pattern);
+    BlockedHost { proxy, session, row_holder, call }
+}
+
+#[test]
+fn rows_are_not_copied_twice_if_the_server_finishes_the_statement_of_a_killed_host() {
+    fn copy(conn: &mut MysqlConnection) -> QueryResult<usize> {
+        match number(conn, "SELECT COUNT(*) AS number FROM copies") {
+            Some(0) => sql_query("INSERT INTO copies SELECT * FROM orders").execute(conn),
+            _ => Ok(0),
+        }
+    }
+
+    let database = shop();
+    let (mut conn, other_host) = (database.connect(), database.pool_of_one());
+    let lock = SingletonJob::new("shop:clean-up").unwrap().per_database().lock_name_on(&mut conn).unwrap();
+    let mut killed = block_host(&database, copy, "^INSERT INTO copies");
+    // Simulate `kill -9` of the process by closing all of its connections, which looks the same to the server.
+    killed.proxy.close();
+    assert!(!killed.call.join().unwrap());
+    assert_eq!(holder(lock.as_str()), Some(killed.session), "the running statement keeps the lock");
+    assert!(matches!(tick(&other_host, copy).unwrap(), JobOutcome::Busy(_)));
+
+    killed.row_holder.batch_execute("COMMIT").unwrap();
+    assert_free_soon(lock.as_str());
+    assert_eq!(tick(&other_host, copy).unwrap(), JobOutcome::Ran(0));
+    assert_eq!(number(&mut conn, "SELECT COUNT(*) AS number FROM copies"), Some(1));
+}
+
+#[test]
+fn a_host_that_freezes_during_its_statement_leaves_no_rows_locked() {
+    let database = shop();
+    let mut frozen = block_host(&database, |conn| sql_query("DELETE FROM orders").execute(conn), "^DELETE FROM orders");
+    // To the server, a network partition looks the same as a frozen host.
+    frozen.proxy.partition();
+    frozen.row_holder.batch_execute("COMMIT").unwrap();
+    wait_until_idle(frozen.session);
+    let updated = database.connect().batch_execute("SET innodb_lock_wait_timeout = 1; UPDATE orders SET id = 2");
+    frozen.proxy.resume();
+    assert_eq!(updated, Ok(()));
+    assert!(frozen.call.join().unwrap());
+}
+
+#[test]
+fn the_job_is_retried_on_the_same_pool_after_a_failed_query() {
+    assert_no_hang(|| {
+        let database = shop();
+        let pool = Pool::new(Manager::new(&database.url)).unwrap();
+        let failed = tick(&pool, |conn| failing_query(conn).map(|_| 0));
+        assert!(failed.unwrap_err().to_string().contains("out of range"));
+        assert_eq!(tick(&pool, |conn| succeeding_query(conn).map(|_| 1)).unwrap(), JobOutcome::Ran(1));
+    });
+}
+
+/// The limit is both how long the work may pause, and how long a frozen host keeps the lock.
+#[test]
+fn the_session_of_the_work_may_be_idle_for_an_hour() {
+    let database = shop();
+    let idle_limit = |conn: &mut _| Ok(number(conn, "SELECT @@wait_timeout AS number").unwrap() as usize);
+    assert_eq!(tick(&database.pool_of_one(), idle_limit).unwrap(), JobOutcome::Ran(3600));
+}
