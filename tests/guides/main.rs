@@ -3,6 +3,7 @@
 
 mod copied;
 mod jobs;
+mod leader;
 mod migrations;
 mod nonblocking;
 mod sections;

@@ -5,6 +5,21 @@ pub mod bounded_run;
 pub mod email;
 pub mod front_page;
 pub mod handler;
+pub mod leader {
+    use std::time::Duration;
+
+    use diesel::prelude::*;
+    use diesel_named_lock::{
+        NamedLock,
+        fence::{self, FenceError},
+        leadership::LeaderElection,
+    };
+
+    /// Shorter than in the guide, so that the test does not have to wait for a minute.
+    const MINUTE: Duration = Duration::from_secs(10);
+
+    include!("leader.rs");
+}
 pub mod name_from_read;
 pub mod nightly;
 pub mod payment;
@@ -39,6 +54,7 @@ fn each_copied_recipe_appears_verbatim_in_its_guide() {
         ("email", "docs/names.md"),
         ("front_page", "src/lib.rs"),
         ("handler", "docs/async.md"),
+        ("leader", "docs/leader-election.md"),
         ("name_from_read", "docs/transactions.md"),
         ("nightly", "docs/jobs.md"),
         ("no_wait", "src/lock/mod.rs"),

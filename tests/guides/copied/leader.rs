@@ -1,0 +1,24 @@
+pub fn schedule(url: String) -> Result<(), Box<dyn std::error::Error>> {
+    let connect = move || MysqlConnection::establish(&url);
+    let election = LeaderElection::new("shop:scheduler", connect.clone())?.require_writable();
+    let writes = NamedLock::new("shop:scheduler:writes")?.idle_limit(MINUTE).timeout(2 * MINUTE);
+    loop {
+        let led = election.lead(Duration::MAX, |leadership| {
+            let term = leadership.term().ok_or("no table for terms")?;
+            let mut conn = connect()?;
+            while !leadership.stepped_down(Duration::from_secs(1)) {
+                writes.run_transaction(&mut conn, |conn| {
+                    fence::check(conn, leadership.name(), term)?;
+                    diesel::sql_query("UPDATE jobs SET started = 1 WHERE due < NOW()").execute(conn)?;
+                    Ok::<_, FenceError>(())
+                })?;
+            }
+            Ok::<_, Box<dyn std::error::Error>>(())
+        })?;
+        // The leadership has ended, or the work has failed. Become a candidate again.
+        if let Err(error) = led.value {
+            println!("no longer the leader: {error}");
+            std::thread::sleep(Duration::from_secs(1));
+        }
+    }
+}
