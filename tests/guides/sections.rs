@@ -11,8 +11,8 @@ use diesel_named_lock::{NamedLock, NamedLockError, NamedLockExt, pool::NamedLock
 use testkit::{common::*, database::database, failing::*};
 
 use crate::copied::{
-    email::lock_of_email, name_from_read::pay, retry::run_with_retry, statement_cache::clear_statement_cache,
-    test_transaction::test_transaction,
+    email::lock_of_email, name_from_read::pay, rebuild::rebuild, retry::run_with_retry,
+    statement_cache::clear_statement_cache, test_transaction::test_transaction,
 };
 
 #[test]
@@ -114,6 +114,11 @@ fn an_order_that_moves_during_the_wait_is_paid_under_the_lock_of_its_new_custome
     drop(second);
     paying.join().unwrap().unwrap();
     assert_eq!(number(&mut other, "SELECT paid AS number FROM orders"), Some(1));
+}
+
+#[test]
+fn a_rebuild_keeps_its_lock_if_publishing_takes_longer_than_the_idle_limit() {
+    rebuild(&mut connect()).unwrap();
 }
 
 #[test]

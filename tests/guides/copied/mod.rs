@@ -23,6 +23,27 @@ pub mod leader {
 pub mod name_from_read;
 pub mod nightly;
 pub mod payment;
+pub mod rebuild {
+    use std::time::Duration;
+
+    use diesel::MysqlConnection;
+    use diesel_named_lock::{NamedLock, NamedLockExt};
+    use testkit::common::outlast_idle_session;
+
+    /// Shorter than in the guide, so that the test does not have to wait for minutes.
+    const LIMIT: Duration = Duration::from_secs(15);
+
+    fn render(page: u32) -> String {
+        page.to_string()
+    }
+
+    /// Takes longer than the idle limit.
+    fn publish(_pages: &[String]) {
+        outlast_idle_session(LIMIT.as_secs() + 1);
+    }
+
+    include!("rebuild.rs");
+}
 pub mod retry;
 pub mod service {
     use std::time::Duration;
@@ -59,6 +80,7 @@ fn each_copied_recipe_appears_verbatim_in_its_guide() {
         ("nightly", "docs/jobs.md"),
         ("no_wait", "src/lock/mod.rs"),
         ("payment", "docs/async.md"),
+        ("rebuild", "docs/guards.md"),
         ("retry", "docs/timeouts.md"),
         ("service", "docs/migrations.md"),
         ("statement_cache", "docs/transactions.md"),
