@@ -8,11 +8,13 @@ use std::{
 
 use diesel::{connection::SimpleConnection, prelude::*, r2d2::Pool};
 use diesel_named_lock::{
-    job::{JobOutcome, JobState, SingletonJob},
+    NamedLockError,
+    job::{JobError, JobOutcome, JobState, SingletonJob},
     migration::{MIGRATIONS, MigrationExt},
 };
+use test_server::Server;
 use testkit::{
-    clusters::{connect_to, in_parallel, start},
+    clusters::{connect_to, in_parallel, kill_9, start},
     common::*,
     database::database,
     proxy::Proxy,
@@ -54,13 +56,49 @@ fn the_full_backup_waits_for_the_incremental_one_and_then_runs() {
     let incremental = SingletonJob::new("backup:incremental").unwrap().once_per(HOUR);
     let full = SingletonJob::new("backup:full").unwrap().once_per(24 * HOUR);
     let (waiter, mut second) = (id(&mut there), None);
-    let first = back_up(&incremental, &mut here, || {
-        second = Some(thread::spawn(move || back_up(&full, &mut there, || Ok(()))));
+    let first = back_up(&incremental, &mut here, |_| {
+        second = Some(thread::spawn(move || back_up(&full, &mut there, |_| Ok(()))));
         wait_until_waiting(waiter);
         Ok(())
     });
     assert_eq!(first.unwrap(), JobOutcome::Ran(()));
     assert_eq!(second.unwrap().join().unwrap().unwrap(), JobOutcome::Ran(()));
+}
+
+/// Starts a private server, because the recipe's lock has a fixed name that another test uses on the shared server.
+/// Returns the server, a connection to it, and a daily job.
+fn daily_backup() -> (Server, MysqlConnection, SingletonJob) {
+    let server = start(&[]);
+    let mut conn = connect_to(&server);
+    conn.run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap();
+    (server, conn, SingletonJob::new("backup:full").unwrap().once_per(24 * HOUR))
+}
+
+#[test]
+fn a_backup_that_fails_after_its_session_was_killed_returns_its_own_error() {
+    let (server, mut conn, job) = daily_backup();
+    let (session, mut killer) = (id(&mut conn), connect_to(&server));
+    let failed = back_up(&job, &mut conn, |watch| {
+        killer.batch_execute(&format!("KILL {session}")).unwrap();
+        wait_until("the loss to be noticed", || watch.is_lost());
+        anyhow::bail!("the disk is full")
+    });
+    assert_eq!(failed.unwrap_err().to_string(), "the disk is full");
+}
+
+#[test]
+fn a_backup_sees_the_loss_of_its_locks_when_the_server_restarts() {
+    let (mut server, mut conn, job) = daily_backup();
+    let lost = back_up(&job, &mut conn, |watch| {
+        assert!(!watch.is_lost());
+        kill_9(&server);
+        server.start_again().unwrap();
+        wait_until("the loss to be noticed", || watch.is_lost());
+        Ok(())
+    });
+    let error = lost.unwrap_err();
+    assert!(matches!(error.downcast_ref(), Some(JobError::Lock(NamedLockError::Lost { .. }))), "{error}");
+    assert_eq!(back_up(&job, &mut connect_to(&server), |_| Ok(())).unwrap(), JobOutcome::Ran(()));
 }
 
 mod slow {
@@ -69,12 +107,10 @@ mod slow {
     /// If each call waited until the backup ended, the waiting calls would use up the server's connections.
     #[test]
     fn a_call_during_a_long_backup_stops_waiting_and_returns_busy() {
-        // Use a private server, because the recipe's lock has a fixed name that another test uses on the shared server.
-        let server = start(&[]);
+        let (server, mut conn, job) = daily_backup();
         let mut long_backup = connect_to(&server);
         assert_eq!(get_lock(&mut long_backup, "backup", 0), Some(1));
-        let (job, mut conn) = (SingletonJob::new("backup:full").unwrap(), connect_to(&server));
-        let call = thread::spawn(move || back_up(&job, &mut conn, || Ok(())));
+        let call = thread::spawn(move || back_up(&job, &mut conn, |_| Ok(())));
         wait_at_most(2 * PATIENCE, "the call to stop waiting", || call.is_finished());
         let outcome = call.join().unwrap().unwrap();
         assert!(matches!(outcome, JobOutcome::Busy(Some(_))), "{outcome:?}");

@@ -1,7 +1,7 @@
 use std::time::Duration;
 
 use diesel_named_lock::{
-    NamedLock, NamedLockConnection, NamedLockError,
+    NamedLock, NamedLockConnection, NamedLockError, Watch,
     job::{JobOutcome, SingletonJob},
 };
 
@@ -11,12 +11,12 @@ const MINUTE: Duration = Duration::from_secs(60);
 pub fn back_up(
     job: &SingletonJob,
     conn: &mut (impl NamedLockConnection + Send),
-    work: impl FnOnce() -> anyhow::Result<()>,
+    work: impl FnOnce(&Watch) -> anyhow::Result<()>,
 ) -> anyhow::Result<JobOutcome<()>> {
     let lock = NamedLock::new("backup")?.timeout(MINUTE).idle_limit(MINUTE);
-    match lock.run(conn, |conn| Ok(job.run_kept_alive(conn, |_, _| work()))) {
+    match lock.section(conn, |conn| job.run_kept_alive(conn, |watch, _| work(watch))) {
         // A backup is still running, so leave this job to a later call.
         Err(NamedLockError::Timeout { holder, .. }) => Ok(JobOutcome::Busy(holder.map(|holder| *holder))),
-        outcome => outcome?,
+        section => section?.into_result(),
     }
 }
