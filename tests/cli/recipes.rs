@@ -4,7 +4,11 @@ use std::{fs, os::unix::fs::symlink};
 
 use rustix::process::Signal;
 use tempfile::TempDir;
-use testkit::{common::*, database::database, program::Program};
+use testkit::{
+    common::*,
+    database::{Database, database},
+    program::Program,
+};
 
 use crate::fixture::*;
 
@@ -20,7 +24,7 @@ fn recipe(prefix: &str, program: &str, script: &str) -> (String, TempDir) {
 }
 
 /// Finds the line of docs/jobs.md that ends with `program`, and returns the text before `program`.
-fn backup_line(program: &str) -> &'static str {
+fn line_in_jobs_guide(program: &str) -> &'static str {
     include_str!("../../docs/jobs.md").lines().find_map(|line| line.strip_suffix(program)).expect(program)
 }
 
@@ -29,6 +33,13 @@ fn backup_line(program: &str) -> &'static str {
 fn start_as_service(environment: &str, line: &str) -> Program {
     let start = format!("exec setsid env -i {environment} /bin/sh -c \"exec $0\" </dev/null");
     Program::start(shell(&start).arg(line))
+}
+
+#[track_caller]
+fn wait_until_one_call_waits(database: &Database) {
+    let (list, conn) = (process_list(), &mut database.connect());
+    let waiters = format!("SELECT COUNT(*) AS number FROM {list} WHERE DB = DATABASE() AND STATE = 'User lock'");
+    wait_until("a call to wait for its lock", || number(conn, &waiters) == Some(1));
 }
 
 #[test]
@@ -93,19 +104,35 @@ fn the_full_backup_waits_for_the_incremental_one_and_then_runs_with_the_variable
     let database = database();
     init(&database, &[]);
     let start = |program: &str| {
-        let line = format!("{} -c 'echo attempt $NAMED_LOCK_ATTEMPT; cat'", backup_line(program));
+        let line = format!("{} -c 'echo attempt $NAMED_LOCK_ATTEMPT; cat'", line_in_jobs_guide(program));
         Program::start(shell(&line).env("DATABASE_URL", &database.url))
     };
     let incremental = start("./incremental");
     incremental.stdout.wait_for("attempt");
     let full = start("./full");
-    let (list, conn) = (process_list(), &mut database.connect());
-    let waiters = format!("SELECT COUNT(*) AS number FROM {list} WHERE DB = DATABASE() AND STATE = 'User lock'");
-    wait_until("the full backup to wait", || number(conn, &waiters) == Some(1));
+    wait_until_one_call_waits(&database);
     assert_eq!(full.stdout.to_string(), "");
     for mut backup in [incremental, full] {
         let ended = backup.finish();
         assert_eq!((ended.status, &*ended.stdout, &*ended.stderr), (0, "attempt 1\n", ""));
+    }
+}
+
+#[test]
+fn during_the_switch_to_per_database_a_key_waits_for_the_run_of_another_key_and_then_runs() {
+    let database = database();
+    init(&database, &[]);
+    let start = |key: &str| {
+        let line = format!("{} -c 'echo key $NAMED_LOCK_KEY; cat'", line_in_jobs_guide("./invoice"));
+        Program::start(shell(&line).env("DATABASE_URL", &database.url).env("KEY", key))
+    };
+    let first = start("a");
+    first.stdout.wait_for("key a");
+    let second = start("b");
+    wait_until_one_call_waits(&database);
+    for (mut call, expected) in [(first, "key a\n"), (second, "key b\n")] {
+        let ended = call.finish();
+        assert_eq!((ended.status, &*ended.stdout, &*ended.stderr), (0, expected, ""));
     }
 }
 
@@ -119,7 +146,7 @@ mod slow {
         let server = private_server();
         let mut long_backup = connect_to(&server);
         assert_eq!(get_lock(&mut long_backup, "backup", 0), Some(1));
-        let line = format!("{} echo ran", backup_line("./full"));
+        let line = format!("{} echo ran", line_in_jobs_guide("./full"));
         let mut call = Program::start(shell(&line).env("DATABASE_URL", server.url()));
         call.status_within(2 * PATIENCE);
         let ended = call.finish();

@@ -22,6 +22,7 @@ use testkit::{
 
 use crate::copied::{
     bounded_run::run_for_at_most, front_page, nightly, timer::invoices_at_midnight, two_schedules::back_up,
+    waiting_switch::tick_and_wait,
 };
 
 const MIDNIGHT: u32 = 1_900_022_400;
@@ -115,6 +116,40 @@ mod slow {
         let outcome = call.join().unwrap().unwrap();
         assert!(matches!(outcome, JobOutcome::Busy(Some(_))), "{outcome:?}");
     }
+}
+
+#[test]
+fn during_the_switch_to_per_database_a_key_waits_for_the_run_of_another_key_and_then_runs() {
+    let database = database();
+    let (mut old_host, mut new_host) = (database.connect(), database.connect());
+    old_host.run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap();
+    let job = SingletonJob::new(&database.name).unwrap().wait_for_lock(NEVER).idle_limit(NEVER);
+    let (waiter, key_b) = (id(&mut new_host), job.clone().once_for("b"));
+    let outcome = job.once_for("a").run(&mut old_host, |_| {
+        let call = thread::spawn(move || tick_and_wait(&mut new_host, &key_b, NEVER, NEVER));
+        wait_until_waiting(waiter);
+        QueryResult::Ok(call)
+    });
+    let Ok(JobOutcome::Ran(call)) = outcome else { panic!("{outcome:?}") };
+    assert_eq!(call.join().unwrap().unwrap(), JobOutcome::Ran(()));
+}
+
+#[test]
+fn during_the_switch_to_per_database_a_frozen_waiter_loses_the_old_lock_after_the_idle_limit() {
+    let (name, limit, proxy) = (unique_name("switch"), Duration::from_secs(10), Proxy::to(server()));
+    let job = SingletonJob::new(&name).unwrap().once_for("b").wait_for_lock(NEVER).idle_limit(limit);
+    let (mut old_host, mut frozen) = (hold_elsewhere(&name), MysqlConnection::establish(proxy.url()).unwrap());
+    let waiter = id(&mut frozen);
+    let call = thread::spawn(move || tick_and_wait(&mut frozen, &job, NEVER, limit));
+    wait_until_waiting(waiter);
+    // To the server, a network partition looks the same as a frozen host.
+    proxy.partition();
+    release_lock(&mut old_host.conn, &name);
+    // The withheld response is the grant of the old lock.
+    proxy.until_withheld();
+    assert_free_soon(&name);
+    proxy.close();
+    call.join().unwrap().unwrap_err();
 }
 
 #[test]

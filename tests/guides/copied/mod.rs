@@ -65,6 +65,7 @@ pub mod statement_cache;
 pub mod test_transaction;
 pub mod timer;
 pub mod two_schedules;
+pub mod waiting_switch;
 
 #[test]
 fn each_copied_recipe_appears_verbatim_in_its_guide() {
@@ -87,6 +88,7 @@ fn each_copied_recipe_appears_verbatim_in_its_guide() {
         ("test_transaction", "docs/testing.md"),
         ("timer", "docs/jobs.md"),
         ("two_schedules", "docs/jobs.md"),
+        ("waiting_switch", "docs/jobs.md"),
     ] {
         let text = read(page).replace("//! ", "").replace("//!", "").replace("    /// ", "");
         assert!(text.contains(&read(&format!("tests/guides/copied/{recipe}.rs"))), "{recipe} is not in {page}");
