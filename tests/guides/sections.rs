@@ -11,7 +11,7 @@ use diesel_named_lock::{NamedLock, NamedLockError, NamedLockExt, pool::NamedLock
 use testkit::{common::*, database::database, failing::*};
 
 use crate::copied::{
-    email::lock_of_email, name_from_read::pay, rebuild::rebuild, retry::run_with_retry,
+    email::lock_of_email, error_type::ShopError, name_from_read::pay, rebuild::rebuild, retry::run_with_retry,
     statement_cache::clear_statement_cache, test_transaction::test_transaction,
 };
 
@@ -55,6 +55,17 @@ fn a_closure_that_clears_the_cache_can_retry_a_failed_statement() {
         });
         assert_eq!(retried, Ok(1.0));
     });
+}
+
+#[test]
+fn an_applications_error_type_reports_only_a_timeout_as_busy() {
+    let (busy, free) = (unique_name("busy"), unique_name("free"));
+    let _holder = hold_elsewhere(&busy);
+    let sell =
+        |name: &str| connect().with_named_lock_transaction(name, Duration::ZERO, |conn| Ok(failing_query(conn)?));
+    assert!(matches!(sell(&busy), Err(ShopError::Busy)));
+    assert!(matches!(sell(""), Err(ShopError::Lock(NamedLockError::InvalidName { .. }))));
+    assert!(matches!(sell(&free), Err(ShopError::Database(_))));
 }
 
 #[test]

@@ -3,6 +3,7 @@
 pub mod async_helper;
 pub mod bounded_run;
 pub mod email;
+pub mod error_type;
 pub mod front_page;
 pub mod handler;
 pub mod leader {
@@ -74,6 +75,7 @@ fn each_copied_recipe_appears_verbatim_in_its_guide() {
         ("async_helper", "docs/async.md"),
         ("bounded_run", "docs/jobs.md"),
         ("email", "docs/names.md"),
+        ("error_type", "docs/errors.md"),
         ("front_page", "src/lib.rs"),
         ("handler", "docs/async.md"),
         ("leader", "docs/leader-election.md"),
