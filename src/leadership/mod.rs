@@ -32,6 +32,9 @@
 //! | its process is stopped (`SIGSTOP`) | after the idle limit | at once, when it runs again |
 //! | its network is partitioned, or its host loses power | after the idle limit | before the next leader takes over |
 //!
+//! The next leader also waits for any open transaction that has checked [the term](Leadership::term). [The
+//! guide](crate::docs::leader_election) shows how to limit that wait.
+//!
 //! # What it does not promise
 //!
 //! * **A leader may lose the lock right after `is_leader` returned `true`.** If your code is paused after it called
