@@ -11,7 +11,7 @@ use testkit::{
     proxy::Proxy,
 };
 
-use crate::fixture::*;
+use crate::{checkouts::CheckoutLog, fixture::*};
 
 /// A guard removes a node that is silent for two thirds of the idle limit. This value is long enough that a healthy
 /// node is not removed on a busy machine.
@@ -80,16 +80,22 @@ fn a_killed_session_on_the_home_is_noticed_while_the_closure_has_the_connection(
 #[test]
 fn a_home_that_is_unreachable_for_less_than_the_idle_limit_does_not_end_the_section() {
     let ([_, b, c], proxy) = (urls(servers()), InterruptingProxy::to(servers()[0].tcp_url()));
-    let (pools, name) = ([proxy.url(), b, c].map(pool_to), unique_name("briefly_unreachable"));
+    let checkouts = CheckoutLog::default();
+    let home = pool_builder().event_handler(Box::new(checkouts.clone())).build_unchecked(Manager::new(proxy.url()));
+    let (pools, name) = ([home, pool_to(b), pool_to(c)], unique_name("briefly_unreachable"));
     let quorum = builder_for_pools(&pools).answer_within(PATIENCE).build().unwrap();
     shorten_first_wait_timeout(&pools[0]);
     let mut guard = quorum.acquire(&lock(&name).idle_limit(NEVER)).unwrap();
     let watch = guard.watch();
     let closure = guard.with_conn(|_| {
-        // A check of the home fails after `ATTEMPTS` interrupted statements. One more interrupted statement shows that
-        // the next check has begun, and therefore that the guard has handled the failure.
-        proxy.interrupt(ATTEMPTS + 1, "IS_USED_LOCK(");
-        wait_until("the check after the failed one", || proxy.interrupted() > ATTEMPTS || watch.is_lost());
+        proxy.interrupt(u32::MAX, "IS_USED_LOCK(");
+        // Each check begins with a checkout, so the second checkout shows that the guard has handled the failure of the
+        // first check. Counting interrupted statements would not show that, because a failed check goes on to kill its
+        // own session, and that `KILL` also contains `IS_USED_LOCK`.
+        let earlier = checkouts.by_others().len();
+        wait_until("the check after the failed one", || checkouts.by_others().len() >= earlier + 2 || watch.is_lost());
+        assert!(proxy.interrupted() >= ATTEMPTS, "no check has failed");
+        proxy.interrupt(0, "");
     });
     closure.unwrap();
     guard.release().expect("the idle limit has not passed");
