@@ -78,3 +78,17 @@ impl Drop for Admission {
         self.end();
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_number_of_shares_is_what_a_majority_of_the_pools_allow_in_any_order() {
+        let shares = |pool_sizes: &[u32], majority| *Capacity::new(pool_sizes.to_vec(), majority).free.lock().unwrap();
+        for pool_sizes in [[2, 5, 9], [2, 9, 5], [5, 2, 9], [5, 9, 2], [9, 2, 5], [9, 5, 2]] {
+            assert_eq!(shares(&pool_sizes, 2), 5, "{pool_sizes:?}");
+        }
+        assert_eq!(shares(&[5, 9, 2, 7], 3), 5);
+    }
+}

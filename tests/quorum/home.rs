@@ -15,7 +15,9 @@ use test_server::Server;
 use testkit::{
     backend::Db,
     clusters::{WITHOUT_INNODB, kill_9, start, stop},
-    common::{PATIENCE, begin, is_mysql, number, panic_on_purpose, release_lock, skip, unique_name, wait_until},
+    common::{
+        Manager, PATIENCE, begin, is_mysql, number, panic_on_purpose, release_lock, skip, unique_name, wait_until,
+    },
 };
 
 use crate::fixture::*;
@@ -187,6 +189,17 @@ fn pools_of_eight_connections_allow_eight_guards_and_refuse_a_ninth() {
     let quorum = quorum_of(servers());
     let _guards = [(); 8].map(|()| quorum.acquire(&unheld_lock().no_wait()).unwrap());
     assert_node_failed(&quorum.acquire(&unheld_lock().no_wait()).unwrap_err(), "a", "make the pool larger");
+}
+
+#[test]
+fn pools_of_different_sizes_allow_as_many_guards_as_a_majority_of_them_can_serve() {
+    let [a, b, c] = urls(servers());
+    let pool = |url, size| pool_builder().max_size(size).build_unchecked(Manager::new(url));
+    let quorum = builder_for_pools(&[pool(a, 2), pool(b, 1), pool(c, 3)]).answer_within(ANSWER_WITHIN).build().unwrap();
+    let guards = [(); 2].map(|()| quorum.acquire(&unheld_lock()).unwrap());
+    for guard in guards {
+        guard.release().unwrap();
+    }
 }
 
 #[test]
