@@ -79,31 +79,40 @@ fn a_check_that_is_interrupted_without_an_error_still_changes_the_row() {
     assert_eq!(number(&mut conn, "SELECT CAST(checks AS SIGNED) AS number FROM named_lock_fences"), Some(1));
 }
 
-/// Calls `attempt` repeatedly while another thread sends `KILL QUERY` to its session. Returns how many calls returned
+/// Calls `attempt` repeatedly while another thread sends `KILL QUERY` to its session. At least one call must return
 /// `true`.
-fn repeat_under_kill_query(database: &Database, mut attempt: impl FnMut(&mut DbConnection) -> bool) -> u32 {
-    let mut conn = database.connect();
-    let interruptions = Interruptions::on(&mut conn);
-    let own = AtomicU64::new(id(&mut conn));
-    while_queries_are_killed(&own, Duration::from_micros(100), || {
-        let (start, mut done) = (Instant::now(), 0);
-        while start.elapsed() < Duration::from_secs(2)
-            || (done == 0 && start.elapsed() < PATIENCE)
-            || interruptions.should_keep_trying()
-        {
-            if attempt(&mut conn) {
-                done += 1;
-            } else {
-                // Reconnect, because the session may have been killed, or Diesel may refuse to begin another
-                // transaction on it.
-                conn = database.connect();
-                interruptions.also_on(&mut conn);
-                own.store(id(&mut conn), Ordering::Relaxed);
+///
+/// The loop runs twice. The hook of [`Interruptions`] shows that statements are interrupted, but the crate behaves
+/// differently if the application has a hook. So the second loop tests the default configuration, which has none.
+fn repeat_under_kill_query(database: &Database, mut attempt: impl FnMut(&mut DbConnection) -> bool) {
+    for has_hook in [true, false] {
+        let mut conn = database.connect();
+        let interruptions = has_hook.then(|| Interruptions::on(&mut conn));
+        let own = AtomicU64::new(id(&mut conn));
+        while_queries_are_killed(&own, Duration::from_micros(100), || {
+            let (start, mut done) = (Instant::now(), 0);
+            while start.elapsed() < Duration::from_secs(2)
+                || (done == 0 && start.elapsed() < PATIENCE)
+                || interruptions.as_ref().is_some_and(Interruptions::should_keep_trying)
+            {
+                if attempt(&mut conn) {
+                    done += 1;
+                } else {
+                    // Reconnect, because the session may have been killed, or Diesel may refuse to begin another
+                    // transaction on it.
+                    conn = database.connect();
+                    if let Some(interruptions) = &interruptions {
+                        interruptions.also_on(&mut conn);
+                    }
+                    own.store(id(&mut conn), Ordering::Relaxed);
+                }
             }
+            assert!(done > 0, "no attempt succeeded (with a hook: {has_hook})");
+        });
+        if let Some(interruptions) = interruptions {
+            interruptions.skip_if_none();
         }
-        interruptions.skip_if_none();
-        done
-    })
+    }
 }
 
 /// A check must write to the token's row, because a cluster detects conflicts between nodes only for writes. Without
@@ -114,7 +123,7 @@ fn under_repeated_kill_query_every_check_that_passed_has_changed_the_row() {
     let mut observer = database.connect();
     let token = fencing_token(token(&mut observer, &name));
     let mut checks = || number(&mut observer, "SELECT CAST(checks AS SIGNED) AS number FROM named_lock_fences");
-    let passed = repeat_under_kill_query(&database, |writer| {
+    repeat_under_kill_query(&database, |writer| {
         let before = checks();
         match writer.transaction(|writer| fence::check(writer, &name, token)) {
             Ok(()) => {
@@ -126,14 +135,13 @@ fn under_repeated_kill_query_every_check_that_passed_has_changed_the_row() {
             Err(other) => panic!("{other:?}"),
         }
     });
-    assert!(passed > 0);
 }
 
 #[test]
 fn under_repeated_kill_query_each_token_is_newer_than_the_last() {
     let (database, name) = (database_with_fences(), unique_name("tokens_in_the_rain"));
     let mut last = 0;
-    let issued = repeat_under_kill_query(&database, |conn| {
+    repeat_under_kill_query(&database, |conn| {
         let token: Result<u64, FenceError> = conn.with_fenced_lock(&name, AMPLE_TIME, |_, token| Ok(token.get()));
         token.is_ok_and(|token| {
             assert!(token > last, "{token} after {last}");
@@ -141,5 +149,4 @@ fn under_repeated_kill_query_each_token_is_newer_than_the_last() {
             true
         })
     });
-    assert!(issued > 0);
 }

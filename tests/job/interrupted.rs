@@ -133,16 +133,24 @@ fn status_succeeds_although_its_queries_are_interrupted_repeatedly() {
 /// interrupted, but a run that succeeds must be recorded exactly once.
 #[test]
 fn under_repeated_kill_query_every_reported_run_is_in_the_ledger() {
+    // The hook of `Interruptions` shows that statements are interrupted, but the crate behaves differently if the
+    // application has a hook. So also test the default configuration, which has none.
     let database = database_with_ledger();
+    for has_hook in [true, false] {
+        run_jobs_under_kill_query(&database, has_hook);
+    }
+}
+
+fn run_jobs_under_kill_query(database: &Database, has_hook: bool) {
     let mut conn = database.connect();
-    let interruptions = Interruptions::on(&mut conn);
+    let interruptions = has_hook.then(|| Interruptions::on(&mut conn));
     let own = AtomicU64::new(id(&mut conn));
     let (mut ran, mut failed) = (0, 0);
     while_queries_are_killed(&own, Duration::from_micros(300), || {
         let start = Instant::now();
         while start.elapsed() < Duration::from_secs(2)
             || (ran == 0 && start.elapsed() < PATIENCE)
-            || interruptions.should_keep_trying()
+            || interruptions.as_ref().is_some_and(Interruptions::should_keep_trying)
         {
             let job = job("rain").at_most_every(HOUR).no_retry_after_failure();
             match run(&job, &mut conn) {
@@ -164,16 +172,20 @@ fn under_repeated_kill_query_every_reported_run_is_in_the_ledger() {
                     // The session may have been killed after an interrupted attempt to acquire the lock.
                     if !is_alive(own.load(Ordering::Relaxed)) {
                         conn = database.connect();
-                        interruptions.also_on(&mut conn);
+                        if let Some(interruptions) = &interruptions {
+                            interruptions.also_on(&mut conn);
+                        }
                         own.store(id(&mut conn), Ordering::Relaxed);
                     }
                 }
             }
         }
     });
-    println!("{ran} ran, {failed} were interrupted at their lock");
+    println!("{ran} ran, {failed} were interrupted at their lock (with a hook: {has_hook})");
     assert!(ran > 0);
-    interruptions.skip_if_none();
+    if let Some(interruptions) = interruptions {
+        interruptions.skip_if_none();
+    }
 }
 
 #[test]
