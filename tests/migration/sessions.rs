@@ -81,11 +81,12 @@ fn interrupt_batch(after: Duration) -> (Result<Vec<String>, MigrationError>, Dur
     let inserts = "INSERT INTO short VALUES (1);\n".repeat(60);
     // `CREATE TABLE` implicitly commits Diesel's transaction. The final `GET_LOCK` keeps the batch running until the
     // test has sent `KILL QUERY`. Otherwise the kill could hit the release of the migration lock.
-    let up = format!("CREATE TABLE short (id INT);\nDO GET_LOCK('{gate}', 60);\n{inserts}DO GET_LOCK('{end}', 60);\n");
+    let create = "CREATE TABLE short AS SELECT @@wait_timeout AS seconds";
+    let up = format!("{create};\nDO GET_LOCK('{gate}', 60);\n{inserts}DO GET_LOCK('{end}', 60);\n");
     let migrations = migrations(&[("1_short", &up, "")]);
     let mut conn = database.connect();
     let own = id(&mut conn);
-    conn.batch_execute(&format!("SET wait_timeout = {}", SHORT_IDLE_LIMIT.as_secs())).unwrap();
+    let lock = migration::database_lock(&mut conn).unwrap().timeout(AMPLE_TIME).idle_limit(SHORT_IDLE_LIMIT);
     let killer = thread::spawn(move || {
         wait_until_waiting(own);
         release_lock(&mut gate_holder.conn, &gate);
@@ -95,7 +96,7 @@ fn interrupt_batch(after: Duration) -> (Result<Vec<String>, MigrationError>, Dur
         release_lock(&mut gate_holder.conn, &end);
     });
     let start = Instant::now();
-    let outcome = conn.run_pending_migrations_locked(source(&migrations), AMPLE_TIME);
+    let outcome = lock.run(&mut conn, |conn| migration::any_backend::run_pending(conn, source(&migrations)));
     let took = start.elapsed();
     if took >= SHORT_IDLE_LIMIT {
         // The server has closed the connection, and its session may live on for a moment.
@@ -103,6 +104,9 @@ fn interrupt_batch(after: Duration) -> (Result<Vec<String>, MigrationError>, Dur
     }
     assert_eq!(holder(&lock_name(&database)), None, "{outcome:?}");
     killer.join().unwrap();
+    // Only some batches hang, so also check that the idle limit would have ended a hang of this batch.
+    let limit = number(&mut database.connect(), "SELECT CAST(MAX(seconds) AS SIGNED) AS number FROM short");
+    assert_eq!(limit, Some(SHORT_IDLE_LIMIT.as_secs() as i64), "the batch ran without the idle limit");
     (outcome.map(version_strings), took)
 }
 
