@@ -3,7 +3,7 @@
 use std::{
     sync::{Arc, Mutex},
     thread::{self, Thread},
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use diesel::r2d2::{
@@ -20,6 +20,8 @@ pub struct CheckoutLog(Arc<Mutex<Vec<Checkout>>>);
 pub struct Checkout {
     pub thread: Thread,
     pub ended: Instant,
+    /// How long the thread waited for a connection.
+    pub waited: Duration,
 }
 
 impl CheckoutLog {
@@ -33,18 +35,18 @@ impl CheckoutLog {
         self.0.lock().unwrap().iter().filter(|checkout| !checkout.is_by_probe()).cloned().collect()
     }
 
-    fn record(&self) {
-        self.0.lock().unwrap().push(Checkout { thread: thread::current(), ended: Instant::now() });
+    fn record(&self, waited: Duration) {
+        self.0.lock().unwrap().push(Checkout { thread: thread::current(), ended: Instant::now(), waited });
     }
 }
 
 impl HandleEvent for CheckoutLog {
-    fn handle_checkout(&self, _: CheckoutEvent) {
-        self.record();
+    fn handle_checkout(&self, event: CheckoutEvent) {
+        self.record(event.duration());
     }
 
-    fn handle_timeout(&self, _: TimeoutEvent) {
-        self.record();
+    fn handle_timeout(&self, event: TimeoutEvent) {
+        self.record(event.timeout());
     }
 }
 

@@ -90,10 +90,10 @@ fn later_sections_keep_skipping_a_node_whose_probes_fail() {
 }
 
 #[test]
-fn a_node_whose_probes_fail_quickly_is_probed_with_pauses() {
+fn a_node_whose_probes_fail_is_probed_with_pauses() {
     let ([a, b, _], proxy) = (urls(servers()), InterruptingProxy::to(servers()[2].tcp_url()));
     let checkouts = CheckoutLog::default();
-    // If the pool tested its connections, each probe would spend its time waiting for a checkout.
+    // The pool does not test its connections, so that one probe gets a connection and fails at its ping.
     let failing = pool_builder().test_on_check_out(false).event_handler(Box::new(checkouts.clone()));
     let pools = [pool_to(a), pool_to(b), failing.build_unchecked(Manager::new(proxy.url()))];
     let quorum = builder_for_pools(&pools).answer_within(PROBE_PAUSE).build().unwrap();
@@ -107,7 +107,8 @@ fn a_node_whose_probes_fail_quickly_is_probed_with_pauses() {
     wait_until("three more probes", || checkouts.by_probes().len() >= earlier + 3);
     // If a probing thread stalls, the quorum may start a second one, which pauses independently.
     for pair in checkouts.by_probes().windows(2).filter(|pair| pair[0].thread.id() == pair[1].thread.id()) {
-        let gap = pair[1].ended - pair[0].ended;
+        // The failed ping discards the only connection, so later probes wait for a checkout. That wait is not a pause.
+        let gap = (pair[1].ended - pair[0].ended).saturating_sub(pair[1].waited);
         assert!(gap >= PROBE_PAUSE, "two probes were only {gap:?} apart");
     }
 }
