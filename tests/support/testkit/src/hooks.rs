@@ -15,23 +15,28 @@ use crate::common::{AMPLE_TIME, skip};
 /// Records whether a stress test has interrupted any statement. The test's results don't show this, because the crate
 /// retries most statements that `KILL QUERY` interrupts.
 pub struct Interruptions {
-    has_failed: Arc<AtomicBool>,
+    was_interrupted: Arc<AtomicBool>,
     start: Instant,
 }
 
 impl Interruptions {
-    /// Starts recording failed statements on `conn`. This replaces the connection's instrumentation.
+    /// Starts recording interrupted statements on `conn`. This replaces the connection's instrumentation, and keeps the
+    /// crate from installing its own hook.
     pub fn on(conn: &mut impl Connection) -> Self {
-        let interruptions = Self { has_failed: Arc::default(), start: Instant::now() };
+        let interruptions = Self { was_interrupted: Arc::default(), start: Instant::now() };
         interruptions.also_on(conn);
         interruptions
     }
 
     pub fn also_on(&self, conn: &mut impl Connection) {
-        let has_failed = Arc::clone(&self.has_failed);
+        let was_interrupted = Arc::clone(&self.was_interrupted);
         conn.set_instrumentation(move |event: InstrumentationEvent<'_>| {
-            if matches!(event, InstrumentationEvent::FinishQuery { error: Some(_), .. }) {
-                has_failed.store(true, Ordering::Relaxed);
+            // Diesel does not expose the error number, and a hook can't query it. So match the text of error 1317. On a
+            // server with another language, the test is reported as skipped.
+            if let InstrumentationEvent::FinishQuery { error: Some(error), .. } = event
+                && error.to_string().contains("Query execution was interrupted")
+            {
+                was_interrupted.store(true, Ordering::Relaxed);
             }
         });
     }
@@ -39,12 +44,12 @@ impl Interruptions {
     /// Returns `true` until a statement has been interrupted or [`AMPLE_TIME`] has passed. The time limit is needed
     /// because, on a busy machine or on MariaDB 10.5, `KILL QUERY` may never hit a short statement.
     pub fn should_keep_trying(&self) -> bool {
-        !self.has_failed.load(Ordering::Relaxed) && self.start.elapsed() < AMPLE_TIME
+        !self.was_interrupted.load(Ordering::Relaxed) && self.start.elapsed() < AMPLE_TIME
     }
 
     /// Reports the test as skipped if no statement was interrupted, because the test has then proved nothing.
     pub fn skip_if_none(self) {
-        if !self.has_failed.load(Ordering::Relaxed) {
+        if !self.was_interrupted.load(Ordering::Relaxed) {
             skip("a `KILL QUERY` that hits a short statement");
         }
     }
