@@ -368,11 +368,11 @@ fn hold_with_connection_id(server: &Server, session: u64, name: &str) -> DbConne
 #[test]
 fn successful_sections_never_overlap_while_holders_are_killed_at_random() {
     let (pools, name) = ([(); 2].map(|()| with_group_confirmation(pool(5))), lock_name("killed_at_random"));
-    let (killed, exclusive, done) = (AtomicU64::new(0), AtomicU64::new(0), AtomicBool::new(false));
+    let ([killed, exclusive, lost], done) = ([0; 3].map(AtomicU64::new), AtomicBool::new(false));
     let (sender, receiver) = mpsc::channel();
     thread::scope(|scope| {
         for locks in pools.iter().flat_map(|locks| [locks; 4]) {
-            let (sender, name, exclusive, done) = (sender.clone(), &name, &exclusive, &done);
+            let (sender, name, exclusive, lost, done) = (sender.clone(), &name, &exclusive, &lost, &done);
             scope.spawn(move || {
                 while !done.load(SeqCst) {
                     let mut times = None;
@@ -385,6 +385,7 @@ fn successful_sections_never_overlap_while_holders_are_killed_at_random() {
                     });
                     if let Some((begun, ended)) = times {
                         exclusive.fetch_add(u64::from(outcome.is_ok()), SeqCst);
+                        lost.fetch_add(u64::from(outcome.is_err()), SeqCst);
                         sender.send((begun, ended, outcome.is_ok())).unwrap();
                     }
                 }
@@ -393,7 +394,9 @@ fn successful_sections_never_overlap_while_holders_are_killed_at_random() {
         // Stop the worker threads even if this thread panics, because the scope waits for them.
         let _done = scopeguard::guard((), |()| done.store(true, SeqCst));
         let (mut killer, start) = (connect(), Instant::now());
-        while killed.load(SeqCst) < 50 || (exclusive.load(SeqCst) <= 20 && start.elapsed() < PATIENCE) {
+        // A kill may arrive after the holder's section has ended, so continue until one has hit a section.
+        let has_both_outcomes = || exclusive.load(SeqCst) > 20 && lost.load(SeqCst) > 0;
+        while killed.load(SeqCst) < 50 || (!has_both_outcomes() && start.elapsed() < PATIENCE) {
             thread::sleep(Duration::from_micros(fastrand::u64(500..5_000)));
             wait_until("a holder to kill", || {
                 holder(name.as_str()).is_some_and(|holder| killer.batch_execute(&format!("KILL {holder}")).is_ok())
@@ -403,7 +406,7 @@ fn successful_sections_never_overlap_while_holders_are_killed_at_random() {
     });
     drop(sender);
     let sections: Vec<_> = receiver.into_iter().collect();
-    let lost = sections.iter().filter(|(.., is_ok)| !is_ok).count();
+    let lost = lost.into_inner();
     let mut succeeded: Vec<_> = sections.iter().filter(|(.., is_ok)| *is_ok).collect();
     succeeded.sort();
     let overlaps = succeeded.windows(2).filter(|pair| pair[1].0 < pair[0].1).count();
