@@ -42,32 +42,35 @@ fn a_batch_interrupted_by_kill_query_returns_and_frees_the_lock() {
     // Start the server first, so that its startup doesn't count towards the time limit.
     server();
     let (outcomes, ended) = mpsc::channel();
-    let hung = Arc::new(AtomicU32::new(0));
+    let ([hung, interrupted], start) = ([0; 2].map(|count| Arc::new(AtomicU32::new(count))), Instant::now());
     let mut threads = Vec::new();
     for first in 0..THREADS {
-        let (outcomes, hung) = (outcomes.clone(), Arc::clone(&hung));
+        let (outcomes, hung, interrupted) = (outcomes.clone(), Arc::clone(&hung), Arc::clone(&interrupted));
         threads.push(thread::spawn(move || {
-            for round in 0..ROUNDS {
-                if hung.load(Ordering::SeqCst) == 0 {
-                    let (outcome, took) = interrupt_batch(Duration::from_micros(60 * (round * THREADS + first)));
-                    hung.fetch_add(u32::from(took >= SHORT_IDLE_LIMIT), Ordering::SeqCst);
-                    outcomes.send(outcome).expect("a test that listens");
-                }
+            // On MySQL 8.0, few of the kills make a batch fail, so continue past the last round until one has.
+            let should_continue = |&round: &u64| {
+                (round < ROUNDS && hung.load(Ordering::SeqCst) == 0)
+                    || (interrupted.load(Ordering::SeqCst) == 0 && start.elapsed() < LONG_PATIENCE)
+            };
+            for round in (0..).take_while(should_continue) {
+                let (outcome, took) = interrupt_batch(Duration::from_micros(60 * (round % ROUNDS * THREADS + first)));
+                hung.fetch_add(u32::from(took >= SHORT_IDLE_LIMIT), Ordering::SeqCst);
+                outcomes.send(outcome).expect("a test that listens");
             }
         }));
     }
     drop(outcomes);
-    let mut interrupted = 0;
     loop {
         match ended.recv_timeout(SHORT_IDLE_LIMIT + PATIENCE) {
             Ok(Ok(ran)) => assert_eq!(ran, ["1"]),
-            Ok(Err(MigrationError::Failed { .. })) => interrupted += 1,
+            Ok(Err(MigrationError::Failed { .. })) => _ = interrupted.fetch_add(1, Ordering::SeqCst),
             Ok(Err(other)) => panic!("{other:?}"),
             Err(mpsc::RecvTimeoutError::Disconnected) => break,
             Err(mpsc::RecvTimeoutError::Timeout) => panic!("a migration hangs"),
         }
     }
     threads.into_iter().for_each(|thread| thread.join().expect("no assertion failed"));
+    let interrupted = interrupted.load(Ordering::SeqCst);
     println!("{interrupted} batches were interrupted, {} waited in vain until the bound", hung.load(Ordering::SeqCst));
     assert!(interrupted > 0);
 }
