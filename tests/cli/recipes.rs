@@ -1,22 +1,29 @@
-//! Runs the command lines from the beginning of docs/cli.md, and those from docs/jobs.md.
+//! Runs the command lines and the script from docs/cli.md, and the command lines from docs/jobs.md.
 
-use std::{fs, os::unix::fs::symlink};
+use std::{
+    fs,
+    os::unix::fs::{PermissionsExt, symlink},
+    time::SystemTime,
+};
 
+use diesel::connection::SimpleConnection;
 use rustix::process::Signal;
 use tempfile::TempDir;
 use testkit::{
     common::*,
     database::{Database, database},
-    program::Program,
+    program::{Finished, Program},
 };
 
 use crate::fixture::*;
+
+const MANUAL: &str = include_str!("../../docs/cli.md");
 
 /// Finds the line of docs/cli.md that begins with `prefix`, and returns the rest of that line together with a temporary
 /// folder. The folder replaces `/srv/shop` in the line. It contains a link named `program`, which points to the test
 /// script `script`.
 fn recipe(prefix: &str, program: &str, script: &str) -> (String, TempDir) {
-    let line = include_str!("../../docs/cli.md").lines().find_map(|line| line.strip_prefix(prefix)).expect(prefix);
+    let line = MANUAL.lines().find_map(|line| line.strip_prefix(prefix)).expect(prefix);
     let folder = tempfile::tempdir().unwrap();
     symlink(format!("{SCRIPTS}/{script}"), folder.path().join(program)).unwrap();
     let line = line.replace("/usr/local/bin/named-lock", env!("CARGO_BIN_EXE_named-lock"));
@@ -40,6 +47,117 @@ fn wait_until_one_call_waits(database: &Database) {
     let (list, conn) = (process_list(), &mut database.connect());
     let waiters = format!("SELECT COUNT(*) AS number FROM {list} WHERE DB = DATABASE() AND STATE = 'User lock'");
     wait_until("a call to wait for its lock", || number(conn, &waiters) == Some(1));
+}
+
+/// A host on which the crontab line of docs/cli.md runs that page's backup script. The test scripts `dump` and `curl`
+/// stand in for the real programs.
+struct BackupHost {
+    line: String,
+    folder: TempDir,
+    database: Database,
+}
+
+impl BackupHost {
+    fn new() -> Self {
+        let (line, folder) = recipe("*/10 * * * * ", "dump", "dump");
+        let database = database();
+        init(&database, &[]);
+        symlink(format!("{SCRIPTS}/curl"), folder.path().join("curl")).unwrap();
+        fs::create_dir(folder.path().join("backups")).unwrap();
+        fs::write(folder.path().join(".env"), format!("DATABASE_URL={}\n", database.url)).unwrap();
+        // Move the start of the next period about 12 hours away, so that no period begins during the test.
+        let hour = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs() / 3600;
+        let line = line.replace("--offset 2h", &format!("--offset {}h", (hour + 12) % 24));
+        let host = Self { line: line.replace(" report ", &format!(" {} ", database.name)), folder, database };
+
+        let script = MANUAL.split_once("```bash\n").and_then(|(_, rest)| rest.split_once("```")).expect("a script").0;
+        // Let a child process write the script. If this process opened the file, a child that another test is starting
+        // could inherit the descriptor, and executing the script would fail with "Text file busy".
+        let mut write = shell(r#"printf %s "$0" >report && chmod +x report"#);
+        write.arg(script.replace("/srv/shop", host.folder.path().to_str().unwrap())).current_dir(&host.folder);
+        assert_eq!(finish(write).status, 0);
+        host
+    }
+
+    /// Runs the crontab line as cron does. `variables` controls the test scripts.
+    fn call(&self, variables: &str) -> Finished {
+        let folder = self.folder.path().display();
+        let line = self.line.replace(r"\%", "%");
+        let start = format!(r#"exec setsid env -i PATH={folder}:/usr/bin:/bin {variables} /bin/sh -c "$0" </dev/null"#);
+        Program::start(shell(&start).arg(line).current_dir(&self.folder)).finish()
+    }
+
+    /// Asserts the exit status and the standard output of a call, and the contents of the backup after that call.
+    #[track_caller]
+    fn assert_call(&self, variables: &str, status: i32, stdout: &str, backup: &str) {
+        let call = self.call(variables);
+        let mut unpack = shell("gunzip <backups/shop.sql.gz");
+        unpack.current_dir(&self.folder);
+        assert_eq!((call.status, &*call.stdout, &*finish(unpack).stdout), (status, stdout, backup), "{}", call.stderr);
+        assert_eq!(fs::read_dir(self.folder.path().join("backups")).unwrap().count(), 1, "a temporary file is left");
+    }
+
+    fn let_minutes_pass(&self, minutes: u32) {
+        let columns = ["started_at", "counts_from", "ended_at", "succeeded_at"];
+        let earlier = columns.map(|column| format!("{column} = {column} - INTERVAL {minutes} MINUTE")).join(", ");
+        self.database.connect().batch_execute(&format!("UPDATE named_lock_ledger SET {earlier}")).unwrap();
+    }
+}
+
+#[test]
+fn a_skipped_call_of_the_backup_script_keeps_the_backup_and_sends_no_ping() {
+    let host = BackupHost::new();
+    host.assert_call("ROWS=first", 0, "ping\n", "first");
+    host.assert_call("ROWS=second", 0, "", "first");
+    let backup = fs::metadata(host.folder.path().join("backups/shop.sql.gz")).unwrap();
+    assert_eq!(backup.permissions().mode() & 0o777, 0o600);
+}
+
+#[test]
+fn a_failed_dump_in_the_backup_script_keeps_the_old_backup_and_is_retried() {
+    let host = BackupHost::new();
+    host.assert_call("ROWS=old", 0, "ping\n", "old");
+    host.let_minutes_pass(24 * 60);
+    host.assert_call("ROWS=partial DUMP_STATUS=3", 3, "", "old");
+    host.let_minutes_pass(10);
+    host.assert_call("ROWS=new", 0, "ping\n", "new");
+}
+
+#[test]
+fn a_failed_ping_in_the_backup_script_does_not_repeat_the_backup() {
+    let host = BackupHost::new();
+    host.assert_call("ROWS=first CURL_STATUS=22", 0, "ping\n", "first");
+    host.let_minutes_pass(10);
+    host.assert_call("ROWS=second", 0, "", "first");
+}
+
+#[test]
+fn a_log_and_an_alert_in_the_crontab_line_are_unaffected_by_skipped_calls() {
+    let mut host = BackupHost::new();
+    host.line += " >>log || echo alert";
+    assert_eq!(host.call("DUMP_STATUS=3").stdout, "alert\n");
+    assert_eq!(host.call("ROWS=early").stdout, "");
+    host.let_minutes_pass(10);
+    host.assert_call("ROWS=first", 0, "", "first");
+    host.assert_call("ROWS=second", 0, "", "first");
+    assert_eq!(fs::read_to_string(host.folder.path().join("log")).unwrap(), "ping\n");
+}
+
+#[test]
+fn with_the_date_as_its_key_the_crontab_line_runs_once_a_day_and_reports_skipping_a_failed_day() {
+    let mut host = BackupHost::new();
+    let key = MANUAL.split('`').find(|code| code.starts_with("--once-for") && code.contains(r"\%")).expect("a key");
+    let period = host.line.find("--once-per").unwrap()..host.line.find(" --retry-backoff").unwrap();
+    host.line.replace_range(period, key);
+    // Set the date through `TZ`. It is about noon in both of these time zones, which are a day apart.
+    let hour = (SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs() / 3600 + 12) % 24;
+    let [today, tomorrow] = [format!("TZ=AAA+{hour}"), format!("TZ=AAA-{}", 24 - hour)];
+    host.assert_call(&format!("{today} ROWS=first"), 0, "ping\n", "first");
+    host.assert_call(&format!("{today} ROWS=second"), 0, "", "first");
+    host.assert_call(&format!("{tomorrow} DUMP_STATUS=3"), 3, "", "first");
+    host.assert_call(&format!("{tomorrow} ROWS=early"), 75, "", "first");
+    host.let_minutes_pass(10);
+    host.assert_call(&format!("{tomorrow} ROWS=next"), 0, "ping\n", "next");
 }
 
 #[test]

@@ -17,7 +17,7 @@ use testkit::{
 };
 
 use crate::{
-    fixture::{assert_one_message, connect_to, container, finish, private_server, tool, tool_at},
+    fixture::{assert_one_message, connect_to, container, finish, private_server, shell, tool, tool_at},
     terminal::Terminal,
 };
 
@@ -154,6 +154,26 @@ fn a_command_started_under_nohup_still_ignores_sighup() {
     let mut nohup = Command::new("nohup");
     nohup.args(command.get_args().skip_while(|arg| *arg == "--default-signal")).env("DATABASE_URL", server().url());
     assert_eq!(Program::start(&mut nohup).status(), 7);
+}
+
+#[test]
+fn the_command_ignores_sigpipe_only_if_env_is_part_of_the_command() {
+    let (name, ignore) = (unique_name("sigpipe"), "env --ignore-signal=PIPE");
+    let command = "sh -c 'kill -PIPE $$; exit 7'";
+    assert_eq!(finish(shell(&format!("{ignore} named-lock run {name} {command}"))).status, 128 + 13);
+    assert_eq!(finish(shell(&format!("named-lock run {name} {ignore} {command}"))).status, 7);
+}
+
+#[test]
+fn a_nested_shared_run_waits_behind_an_exclusive_run_until_its_timeout() {
+    let name = unique_name("nested");
+    let mut outer = start(&name, &["--shared", "-c", &format!("echo ready; cat; named-lock run -s -w 1 {name} true")]);
+    outer.stdout.wait_for("ready\n");
+    assert_eq!(status(&name, &["--shared", "true"]), 0);
+    let mut exclusive = start(&name, &["true"]);
+    wait_until("the exclusive run to wait", || holder(&format!("{name}:shared#wait")).is_some());
+    assert_eq!(outer.finish().status, 75);
+    assert_eq!(exclusive.status(), 0);
 }
 
 #[test]
