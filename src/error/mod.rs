@@ -136,15 +136,16 @@ pub enum NamedLockError {
     /// This session already holds the lock, either in an outer section or because a manual `GET_LOCK` was never
     /// released.
     ///
-    /// A [`NamedLockPool`](crate::pool::NamedLockPool) returns this error if the calling thread already holds the lock
-    /// or is waiting for it.
+    /// A blocking [`NamedLockPool`](crate::pool::NamedLockPool) or a `Quorum` also returns this error if an outer
+    /// section of the calling thread holds the lock or is waiting for it. A thread that holds the lock through one of
+    /// their guards gets [`Timeout`](Self::Timeout) instead.
     #[error("{}", already_held(.name, *.connection_id))]
     #[non_exhaustive]
     AlreadyHeld {
         /// The name of the lock.
         name: LockName,
-        /// The id of the caller's own session, which holds the lock. `None` if a pool found that an outer section of
-        /// the calling thread holds the lock or is waiting for it.
+        /// The id of the caller's own session, which holds the lock. `None` if a pool or a quorum found that an outer
+        /// section of the calling thread holds the lock or is waiting for it.
         connection_id: Option<ConnectionId>,
     },
 

@@ -277,6 +277,9 @@ pub trait MigrationExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> + 
 
     /// Reverts all migrations, newest first, and returns the versions that this call reverted.
     ///
+    /// This can [drop this crate's tables](crate::migration#two-sets-of-migrations), and with them your fencing tokens
+    /// and job runs.
+    ///
     /// ```no_run
     /// # use std::time::Duration;
     /// # use diesel::MysqlConnection;

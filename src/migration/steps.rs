@@ -64,6 +64,9 @@ where
 /// Reverts all migrations, newest first, and returns the versions that it reverted. Acquires no lock: call it inside
 /// a section.
 ///
+/// This can [drop this crate's tables](crate::migration#two-sets-of-migrations), and with them your fencing tokens and
+/// job runs.
+///
 /// ```no_run
 /// # use diesel::MysqlConnection;
 /// # use diesel_migrations::{EmbeddedMigrations, embed_migrations};

@@ -387,8 +387,8 @@ impl<M: ManageConnection> NamedLockPoolBuilder<M> {
     ///   [`Lost`](crate::NamedLockError::Lost). That can affect up to eight sections instead of one.
     /// * A closure may start on a session that has already lost the lock. Its section returns
     ///   [`Lost`](crate::NamedLockError::Lost), but only after the closure has run.
-    /// * If a closure begins a transaction with raw SQL and leaves it open, the next section may inherit that
-    ///   transaction, even on MariaDB. Without group confirmation, this happens only on MySQL.
+    /// * If a closure begins a transaction with raw SQL and leaves it open, the transaction may be handed off together
+    ///   with the lock, even on MariaDB. Without group confirmation, such a hand-off happens only on MySQL.
     /// * If the pool has no idle connection, a section can't query the server itself. It then waits until a later
     ///   section sends the query, however long the later sections run. The waiting section's thread may hold a guard or
     ///   a permit. If a later section needs that guard or permit, both sections are stuck until a timeout expires.
