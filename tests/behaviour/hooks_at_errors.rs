@@ -28,6 +28,8 @@ impl Instrumentation for PanicsAtErrors {
 /// not prevent the crate from evicting that statement.
 #[test]
 fn a_hook_that_panics_at_a_deadlock_leaves_no_statement_that_hangs() {
+    // Start the server first, so that its startup doesn't count against the time limit.
+    server();
     let (first, second, third) = (unique_name("hook_first"), unique_name("hook_second"), unique_name("hook_third"));
     let (done, end) = mpsc::channel();
     thread::spawn(move || {

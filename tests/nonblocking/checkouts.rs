@@ -15,7 +15,7 @@ use diesel_named_lock::{
 };
 use testkit::{
     backend::{AsyncDbConnection, Db},
-    common::{assert_free, is_alive, kill, unique_name, wait_until},
+    common::{assert_free, is_alive, kill, server, unique_name, wait_until},
     hooks::before_statement,
     nonblocking::{LONG, connect, id, polling::poll_at_most},
 };
@@ -49,6 +49,8 @@ impl ConnectionPool<Db> for CountingPool {
 }
 
 fn locks_with_stale(stale: usize) -> NamedLockPool<CountingPool, Db> {
+    // Start the server now, because the first checkout would otherwise start it within the section's timeout.
+    server();
     NamedLockPool::builder(CountingPool { stale, checkouts: 0.into() }).max_hand_off_time(LONG).build()
 }
 

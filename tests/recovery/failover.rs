@@ -219,6 +219,8 @@ fn a_thread_that_uses_wait_forever_is_not_overtaken() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn candidates_whose_connections_hang_are_elected_on_new_ones() {
+    // Start the new server before the campaigns, because they limit how long they wait on one connection.
+    let new = server();
     let (old, names) = (testkit::clusters::start(&[]), [unique_name("blocking"), unique_name("async")]);
     let (proxy, mut leader) = (Proxy::to(&old), testkit::clusters::connect_to(&old));
     names.iter().for_each(|name| assert_eq!(get_lock(&mut leader, name, 0), Some(1)));
@@ -229,7 +231,7 @@ async fn candidates_whose_connections_hang_are_elected_on_new_ones() {
     let task = tokio::spawn(async move { election.campaign(Duration::MAX).await.map(drop) });
     let waiting = format!("SELECT COUNT(*) AS number FROM {} WHERE STATE = 'User lock'", process_list());
     wait_until("both to wait", || number(&mut leader, &waiting) == Some(2));
-    proxy.redirect_to(server());
+    proxy.redirect_to(new);
     proxy.partition();
     timeout(with_margin(15 + 11), task).await.expect("an async leader").unwrap().unwrap();
     blocking.recv_timeout(with_margin(0)).expect("a blocking leader").unwrap();
