@@ -217,3 +217,16 @@ fn if_other_code_has_exhausted_the_homes_pool_a_section_waits_for_a_connection()
     drop(taken);
     assert_eq!(section.join().unwrap().unwrap(), home);
 }
+
+#[test]
+fn if_the_homes_pool_stays_exhausted_wait_forever_continues_without_the_home_after_the_idle_limit() {
+    let pools = urls(servers()).map(pool_to);
+    let _taken = [(); 8].map(|()| pools[0].get().unwrap());
+    // The short limits keep the test fast. A healthy node may miss them on a busy machine, but `wait_forever` then
+    // retries. The lock may also be lost soon after it is acquired, so the test does not check the release.
+    let quorum = builder_for_pools(&pools).answer_within(Duration::from_secs(1)).build().unwrap();
+    let lock = unheld_lock().wait_forever().idle_limit(Duration::from_secs(3));
+    let caller = thread::spawn(move || quorum.acquire(&lock).map(drop));
+    wait_until("the lock to be acquired without the home", || caller.is_finished());
+    caller.join().unwrap().expect("the other two nodes are a majority");
+}
