@@ -17,6 +17,9 @@ feature_suites=(quorum cli operator guides "${portable_suites[@]}")
 expensive_tests=(
     clusters:: each_statement:: galera:: group:: haproxy:: members:: nodes:: router:: slow:: storm:: unreachable_for_the_idle_limit
 )
+# These tests need a group or a server with unusual settings, so --full and --ci skip them too. --all-checks runs them
+# on the main servers, and --all-servers on the other releases.
+release_tests=(special_servers::)
 slow_suites=(examples torture quorum cli nonblocking faults job behaviour)
 
 # For the other server releases, the MariaDB backend, the bundled client and the oldest dependencies, --ci runs only the
@@ -170,7 +173,7 @@ failures() {
 names_select_tests() {
     local tests name
     tests=$(while read -r _ program; do "$program" --list; done <"$logs/programs") || return
-    for name in "${private_server_tests[@]}" "${expensive_tests[@]}" ${ci_release_tests[*]#* }; do
+    for name in "${private_server_tests[@]}" "${expensive_tests[@]}" "${release_tests[@]}" ${ci_release_tests[*]#* }; do
         [[ $tests == *"$name"* ]] || { echo "no test has the name $name" && return 1; }
     done
 }

@@ -10,7 +10,7 @@ use test_server::Server;
 use testkit::{
     clusters::{
         assert_both_grant, assert_follows, connect_to,
-        group::{Mode, start_group, switch_over_to},
+        group::{Mode, make_fail, start_group, switch_over_to},
         kill_9, stop,
     },
     common::*,
@@ -31,15 +31,7 @@ fn two_members_of_a_group_both_grant_the_same_lock_even_if_one_has_failed() {
     }
     assert_both_grant(&mut on_first, &mut on_second);
 
-    // Make replication fail on the second member, by inserting a row there before the first member inserts the same
-    // row.
-    let table = unique_name("in_conflict");
-    on_first.batch_execute(&format!("CREATE TABLE test.{table} (n INT PRIMARY KEY)")).unwrap();
-    let insert = format!("INSERT INTO test.{table} VALUES (1)");
-    wait_until("the second to have the row", || {
-        on_second.batch_execute(&format!("SET SESSION sql_log_bin = OFF; {insert}")).is_ok()
-    });
-    on_first.batch_execute(&insert).unwrap();
+    make_fail(&servers[1], &servers[0]);
     wait_until("the second to fail", || {
         let report = server_report(&mut on_second).unwrap();
         findings_on(&report, Topic::GroupReplication)[0].to_string().contains("ERROR")
