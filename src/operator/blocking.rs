@@ -132,7 +132,7 @@ impl NamedLock {
 /// the plugin `metadata_lock_info` provides (MariaDB manual, "Metadata Lock Info Plugin"). The plugin lists only
 /// holders, so all waiters are then reported in [`NamedLocks::unassigned_waiters`].
 ///
-/// This function runs three to five statements, which get slower as the number of metadata locks on the server grows.
+/// This function runs four to six statements, which get slower as the number of metadata locks on the server grows.
 /// It is meant for operators, so don't call it as part of a section.
 ///
 /// # What it does not promise
@@ -188,7 +188,8 @@ pub fn named_locks<C: AnyConnection>(conn: &mut C) -> Result<NamedLocks, Operato
 ///
 /// The guide [servers and proxies](crate::docs::servers_and_proxies) explains most of these topics. This function runs
 /// about a dozen statements and changes nothing on the server. If your account may not see the replication status or
-/// the members of the server's group, the report contains a finding with the necessary `GRANT`.
+/// the members of the server's group, the report contains a finding with the necessary `GRANT`. On MySQL 5.7, both
+/// checks also need the Performance Schema, so the report contains a warning if that is off.
 ///
 /// The command `named-lock doctor` (feature `cli`) prints this report.
 ///

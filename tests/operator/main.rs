@@ -19,4 +19,5 @@ mod proxies;
 mod proxy;
 mod report;
 mod router;
+mod special_servers;
 mod switched_off;

@@ -49,14 +49,34 @@ fn timeouts_that_are_too_short_for_long_sections_are_reported() {
     let severity = if is_mysql() { Severity::Info } else { Severity::Warning };
     assert_finding(&report, Topic::StatementTimeLimit, severity, "60.5s");
     assert_eq!(report.max_severity(), Severity::Warning);
-    if !is_mysql() {
-        conn.batch_execute("SET SESSION idle_transaction_timeout = 30").unwrap();
-        assert_finding(
-            &server_report(&mut conn).unwrap(),
-            Topic::IdleTimeout,
-            Severity::Warning,
-            "30s inside a transaction",
-        );
+}
+
+#[test]
+fn each_short_idle_timeout_for_transactions_is_reported_unless_the_others_replace_it() {
+    if is_mysql() {
+        return skip("MariaDB");
+    }
+    let [any, read, write] =
+        ["idle_transaction_timeout", "idle_readonly_transaction_timeout", "idle_write_transaction_timeout"];
+    let mut conn = connect();
+    for (seconds, reported) in [
+        ([30, 0, 0], &[any][..]),
+        ([0, 30, 0], &[read]),
+        ([0, 0, 30], &[write]),
+        ([30, 7200, 0], &[any]),
+        ([30, 0, 30], &[any, write]),
+        ([30, 30, 7200], &[read]),
+        ([30, 7200, 7200], &[]),
+    ] {
+        let settings = format!("{any} = {}, {read} = {}, {write} = {}", seconds[0], seconds[1], seconds[2]);
+        conn.batch_execute(&format!("SET SESSION {settings}")).unwrap();
+        let report = server_report(&mut conn).unwrap();
+        let warnings = report.findings.iter().filter(|finding| finding.severity == Severity::Warning);
+        assert_eq!(warnings.count(), reported.len(), "{settings}: {report}");
+        for variable in reported {
+            assert_finding(&report, Topic::IdleTimeout, Severity::Warning, "30s inside a transaction");
+            assert_finding(&report, Topic::IdleTimeout, Severity::Warning, variable);
+        }
     }
 }
 
@@ -95,7 +115,7 @@ fn the_report_and_the_list_fail_if_sql_select_limit_could_hide_rows() {
 #[test]
 fn a_small_server_thread_pool_is_reported_but_suffices_for_a_named_lock_pool() {
     if is_mysql() {
-        return skip("MariaDB"); // MySQL's thread pool is a plugin for the commercial edition.
+        return skip("MariaDB"); // The module `special_servers` tests MySQL's thread pool.
     }
     let options = ["--thread-handling=pool-of-threads", "--thread-pool-max-threads=4"];
     let server = start(&options);

@@ -30,6 +30,7 @@ pub(crate) fn report(facts: Facts) -> ServerReport {
         read_only,
         autocommit,
         thread_pool,
+        transaction_limit,
         idle_timeouts,
         statement_limits,
         proxy,
@@ -313,6 +314,23 @@ fn thread_pool(facts: &Facts) -> Vec<Finding> {
     )]
 }
 
+/// Reports the limit of MySQL's thread pool plugin. The finding is only informational, because the limit matters only
+/// if many sessions wait at once.
+fn transaction_limit(facts: &Facts) -> Vec<Finding> {
+    let Some(limit) = facts.variables.get("THREAD_POOL_MAX_TRANSACTIONS_LIMIT").filter(|limit| *limit != "0") else {
+        return Vec::new();
+    };
+    vec![finding(
+        Topic::ThreadPool,
+        Severity::Info,
+        format!(
+            "The server's thread pool runs {limit} transactions at once (`thread_pool_max_transactions_limit`). Each session \
+             that waits for a lock counts as one. If the waiters reach the limit, the holder may stall, and waiters may time out."
+        ),
+        "Let threads of a process wait in a `NamedLockPool`, and keep `thread_pool_max_transactions_limit` well above the number of waiters.",
+    )]
+}
+
 fn idle_timeouts(facts: &Facts) -> Vec<Finding> {
     let warn_if_short = |variable: &str, when: &str| {
         let limit = facts.limit(variable, Duration::from_secs(1)).filter(|limit| *limit < LONG_SECTION)?;
@@ -327,7 +345,13 @@ fn idle_timeouts(facts: &Facts) -> Vec<Finding> {
         ))
     };
     let mut findings = Vec::from_iter(warn_if_short("WAIT_TIMEOUT", ""));
-    findings.extend(warn_if_short("IDLE_TRANSACTION_TIMEOUT", "inside a transaction "));
+    // On MariaDB, each of these two variables replaces `idle_transaction_timeout` for its kind of transaction.
+    let (before_write, after_write) = ("IDLE_READONLY_TRANSACTION_TIMEOUT", "IDLE_WRITE_TRANSACTION_TIMEOUT");
+    if !(facts.is_on(before_write) && facts.is_on(after_write)) {
+        findings.extend(warn_if_short("IDLE_TRANSACTION_TIMEOUT", "inside a transaction "));
+    }
+    findings.extend(warn_if_short(before_write, "inside a transaction that has not written "));
+    findings.extend(warn_if_short(after_write, "inside a transaction that has written "));
     if let Some(limit) = facts.limit("WAIT_TIMEOUT", Duration::from_secs(1)) {
         let meaning = format!("A host that vanishes keeps its locks for {limit:?} (`wait_timeout`).");
         findings.push(finding(Topic::IdleTimeout, Severity::Info, meaning, ""));

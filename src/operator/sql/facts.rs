@@ -8,7 +8,7 @@ use diesel::{
     sql_types::{BigInt, Bool, Nullable, Text, Unsigned},
 };
 
-use super::{Privilege, query_privileged, query_rows, version};
+use super::{Privilege, Version, query_privileged, query_rows, version};
 use crate::{driver::Driver, operator::error::OperatorError};
 
 /// The values of server variables, keyed by their names in upper case. A variable that the server doesn't have is
@@ -62,8 +62,8 @@ pub(crate) struct GroupMember {
     pub(crate) is_own: bool,
 }
 
-/// Queries all facts about the server. If the account may not see the replication sources or the group members, the
-/// error is stored in the corresponding field of [`Facts`], and the function still succeeds.
+/// Queries all facts about the server. If the replication sources or the group members can't be queried, the error is
+/// stored in the corresponding field of [`Facts`], and the function still succeeds.
 pub(crate) async fn gather<D: Driver<C>, C>(conn: &mut C) -> QueryResult<Facts> {
     let version = version::<D, C>(conn).await?;
     let variables = variables::<D, C>(conn, VARIABLES).await?;
@@ -72,9 +72,9 @@ pub(crate) async fn gather<D: Driver<C>, C>(conn: &mut C) -> QueryResult<Facts> 
         true => self::variables::<D, C>(conn, STATUS).await?,
         false => Variables::new(),
     };
-    let replication_sources = replication_sources::<D, C>(conn, version.is_mariadb()).await;
+    let replication_sources = replication_sources::<D, C>(conn, &version, &variables).await;
     let members = match variables.get("GROUP_REPLICATION_GROUP_NAME") {
-        Some(group) if !group.is_empty() => members::<D, C>(conn).await,
+        Some(group) if !group.is_empty() => members::<D, C>(conn, &version, &variables).await,
         _ => Ok(Vec::new()),
     };
     let connection_ids = connection_ids::<D, C>(conn).await?;
@@ -100,8 +100,9 @@ const VARIABLES: &str = "
     SHOW VARIABLES WHERE Variable_name IN (
         'version_comment', 'read_only', 'super_read_only', 'innodb_read_only', 'wsrep_on', 'wsrep_cluster_name',
         'group_replication_group_name', 'group_replication_single_primary_mode', 'aurora_version', 'autocommit',
-        'wait_timeout', 'idle_transaction_timeout', 'max_execution_time', 'max_statement_time', 'thread_handling',
-        'thread_pool_max_threads', 'max_connections', 'hostname', 'port', 'server_id')";
+        'wait_timeout', 'idle_transaction_timeout', 'idle_readonly_transaction_timeout', 'idle_write_transaction_timeout',
+        'max_execution_time', 'max_statement_time', 'thread_handling', 'thread_pool_max_threads',
+        'thread_pool_max_transactions_limit', 'max_connections', 'performance_schema', 'hostname', 'port', 'server_id')";
 const GLOBAL_VARIABLES: &str = "SHOW GLOBAL VARIABLES WHERE Variable_name = 'autocommit'";
 const STATUS: &str = "SHOW STATUS WHERE Variable_name = 'wsrep_cluster_status'";
 
@@ -127,14 +128,30 @@ struct ReplicationSource {
     host: Option<String>,
 }
 
-async fn replication_sources<D: Driver<C>, C>(conn: &mut C, mariadb: bool) -> Result<Vec<String>, OperatorError> {
+/// Checks that the server fills the replication tables of the Performance Schema. MySQL 5.7 leaves them empty if the
+/// Performance Schema is off, so a replica would look like a standalone server. Later versions always fill them.
+fn check_replication_tables(version: &Version, variables: &Variables) -> QueryResult<()> {
+    const ADVICE: &str = "MySQL 5.7 shows its replication state in the Performance Schema, which is off; put \
+                          `performance_schema = ON` into its configuration and start it again";
+    match version.is_mysql_5_7() && variables.get("PERFORMANCE_SCHEMA").is_some_and(|value| value == "OFF") {
+        true => Err(Error::QueryBuilderError(ADVICE.into())),
+        false => Ok(()),
+    }
+}
+
+async fn replication_sources<D: Driver<C>, C>(
+    conn: &mut C,
+    version: &Version,
+    variables: &Variables,
+) -> Result<Vec<String>, OperatorError> {
     // This table has the same hosts as `SHOW REPLICA STATUS`, which can't be sent as a prepared statement. The query
     // excludes the channels of Group Replication, which a group member uses to catch up with its group.
     const ON_MYSQL: &str = "
         SELECT HOST AS Master_Host FROM performance_schema.replication_connection_configuration
         WHERE LEFT(CHANNEL_NAME, 18) <> 'group_replication_'";
 
-    let (query, privilege) = match mariadb {
+    check_replication_tables(version, variables)?;
+    let (query, privilege) = match version.is_mariadb() {
         true => ("SHOW ALL SLAVES STATUS", Privilege::ReplicaStatus),
         false => (ON_MYSQL, Privilege::PerformanceSchema),
     };
@@ -142,13 +159,27 @@ async fn replication_sources<D: Driver<C>, C>(conn: &mut C, mariadb: bool) -> Re
     Ok(replication_sources.into_iter().filter_map(|source| source.host).collect())
 }
 
-async fn members<D: Driver<C>, C>(conn: &mut C) -> Result<Vec<GroupMember>, OperatorError> {
+async fn members<D: Driver<C>, C>(
+    conn: &mut C,
+    version: &Version,
+    variables: &Variables,
+) -> Result<Vec<GroupMember>, OperatorError> {
+    check_replication_tables(version, variables)?;
+    // MySQL 5.7 has no column `MEMBER_ROLE`, and names the primary in a status variable instead.
+    let (role, join) = match version.is_mysql_5_7() {
+        true => (
+            "IF(MEMBER_ID = VARIABLE_VALUE, 'PRIMARY', 'SECONDARY')",
+            "LEFT JOIN performance_schema.global_status ON VARIABLE_NAME = 'group_replication_primary_member'",
+        ),
+        false => ("MEMBER_ROLE", ""),
+    };
     // If the server has not joined its group since it started, the table has a single row with an empty `MEMBER_ID`.
     // That row describes the server itself.
-    const QUERY: &str = "
-        SELECT MEMBER_ROLE AS role, MEMBER_STATE AS state, MEMBER_ID IN (@@server_uuid, '') AS is_own
-        FROM performance_schema.replication_group_members";
-    query_privileged::<D, C, _>(conn, Privilege::PerformanceSchema, QUERY).await
+    let query = format!(
+        "SELECT {role} AS role, MEMBER_STATE AS state, MEMBER_ID IN (@@server_uuid, '') AS is_own
+         FROM performance_schema.replication_group_members {join}"
+    );
+    query_privileged::<D, C, _>(conn, Privilege::PerformanceSchema, &query).await
 }
 
 #[derive(QueryableByName)]

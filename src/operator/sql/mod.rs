@@ -139,6 +139,10 @@ impl Version {
         self.version.contains("MariaDB")
     }
 
+    pub(crate) fn is_mysql_5_7(&self) -> bool {
+        self.version.starts_with("5.7.")
+    }
+
     pub(crate) fn into_string(self) -> String {
         self.version
     }

@@ -188,7 +188,30 @@ async fn check_instrumentation<D: Driver<C>, C>(conn: &mut C) -> Result<(), Oper
             "UPDATE performance_schema.setup_instruments SET ENABLED = 'YES' WHERE NAME = 'wait/lock/metadata/sql/mdl'",
         )
     } else {
-        return Ok(());
+        return check_sizes::<D, C>(conn).await;
     };
     Err(OperatorError::ListUnavailable { reason, remedy })
+}
+
+/// Checks that the Performance Schema has room for locks and for their sessions. If one of these sizes is 0, the list
+/// of locks is always empty.
+///
+/// This is a separate query, because a server without the instrument for locks does not have all of these variables.
+async fn check_sizes<D: Driver<C>, C>(conn: &mut C) -> Result<(), OperatorError> {
+    const QUERY: &str = "
+        SELECT 'locks' AS name, @@performance_schema_max_metadata_locks <> 0 AS is_on
+        UNION ALL SELECT 'threads', @@performance_schema_max_thread_instances <> 0
+        UNION ALL SELECT 'thread classes', @@performance_schema_max_thread_classes <> 0";
+
+    let sizes = query_privileged::<D, C, Setting>(conn, Privilege::PerformanceSchema, QUERY).await?;
+    let reason = match sizes.iter().find(|size| !size.is_on).map(|size| size.name.as_str()) {
+        None => return Ok(()),
+        Some("locks") => "`performance_schema_max_metadata_locks` is 0",
+        Some("threads") => "`performance_schema_max_thread_instances` is 0",
+        Some(_) => "`performance_schema_max_thread_classes` is 0",
+    };
+    Err(OperatorError::ListUnavailable {
+        reason,
+        remedy: "remove that setting from its configuration and start it again",
+    })
 }
