@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use diesel::prelude::*;
 use testkit::{common::server, program::Finished};
 
 use crate::{
@@ -130,6 +131,53 @@ fn an_env_file_expands_variables_as_a_shell_does() {
         let content = format!("EMPTY=\nexport DB_NAME=shop\nDATABASE_URL=mysql://localhost?socket=/none/{value}\n");
         let socket = finish(shell(&format!("{content}printf %s ${{DATABASE_URL#*=}}"))).stdout;
         assert_one_message(&log_in("", "--env-file", content).stderr, &format!("the server at {socket}: "));
+    }
+}
+
+#[test]
+fn a_repeated_variable_in_an_env_file_causes_a_warning_only_if_diesel_gets_another_url() {
+    let (port, url) = (port(server()), "DATABASE_URL=mysql://root@127.0.0.1:${DB_PORT}/test");
+    for (content, is_warned) in [
+        (format!("DB_PORT=1\nDB_PORT={port}\n\n{url}"), true),
+        (format!("DB_PORT=$UNSET\nDB_PORT={port}\n# note\n{url}"), true),
+        (format!("BASE=1\nBASE={port}\nDB_PORT=$BASE\n{url}"), true),
+        (format!("DB_PORT={port}\nDB_PORT={port}\n{url}"), false),
+        (format!("DB_PORT={port}\n{url}\nDB_PORT=1"), false),
+        (format!("OTHER=1\nOTHER=2\nDB_PORT={port}\n{url}"), false),
+    ] {
+        let free = log_in("", "--env-file", &content);
+        assert_eq!((free.status, &*free.stdout), (1, "`x` is free\n"), "{content}: {}", free.stderr);
+        if is_warned {
+            assert_one_message(&free.stderr, "warning: the env file /");
+            assert_one_message(&free.stderr, ": line 4: DATABASE_URL depends on a variable that is set more than once");
+            assert!(!free.stderr.contains("root"), "{}", free.stderr);
+        } else {
+            assert_eq!(free.stderr, "", "{content}");
+        }
+    }
+}
+
+#[test]
+fn a_url_whose_socket_diesel_would_not_use_causes_a_warning() {
+    let (login, socket) = (format!("{}:{ENCODED_PASSWORD}", account("")), socket(server()));
+    let url = |host: &str, parameter: &str| format!("mysql://{login}@{host}/test?{parameter}={socket}");
+    let ambiguous = url("127.0.0.1:1", "unix_socket");
+    assert!(MysqlConnection::establish(&ambiguous).is_err(), "Diesel connects by TCP");
+    for (free, source) in [
+        (finish(tool_at(&ambiguous, &["holder", "x"])), "the URL"),
+        (log_in("", "--env-file", format!("\nDATABASE_URL={ambiguous}")), ": line 2"),
+    ] {
+        assert_eq!((free.status, &*free.stdout), (1, "`x` is free\n"), "{}", free.stderr);
+        let warning = format!("{source}: using the socket {socket}, but Diesel connects to 127.0.0.1 by TCP");
+        assert_one_message(&free.stderr, &warning);
+        assert!(!free.stderr.contains(ENCODED_PASSWORD) && !free.stderr.contains(PASSWORD), "{}", free.stderr);
+    }
+
+    MysqlConnection::establish(&url("localhost:1", "unix_socket")).expect("Diesel uses the socket");
+    // The parameter `socket` belongs to diesel-async, which uses it with any host.
+    for url in [url("localhost:1", "unix_socket"), url("127.0.0.1:1", "socket")] {
+        let free = finish(tool_at(&url, &["holder", "x"]));
+        assert_eq!((free.status, &*free.stderr), (1, ""), "{url}");
     }
 }
 

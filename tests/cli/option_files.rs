@@ -84,3 +84,56 @@ fn an_empty_url_does_not_fall_back_to_the_local_server() {
         assert_eq!(refused.status, 64, "{line}");
     }
 }
+
+/// Runs a command under a lock, with `options` from line 3 of the option file. Asserts that the command has run on the
+/// test server, and returns the program's messages.
+#[track_caller]
+fn messages_for(options: &str) -> String {
+    let line = format!("named-lock run $FILE {} echo ran", unique_name("warned"));
+    let ran = with_file(&line, &format!("[client]\nuser=root\n{options}"));
+    assert_eq!((ran.status, &*ran.stdout), (0, "ran\n"), "{options}: {}", ran.stderr);
+    ran.stderr
+}
+
+#[test]
+fn an_option_that_the_mariadb_client_reads_differently_causes_one_warning_without_its_value() {
+    for (option, advice) in [
+        ("sock=/secret", "write `socket`"),
+        ("loose-so = /secret", "write `socket`"),
+        ("proto=secret", "write `protocol`"),
+        ("hos=secret", "write `host`"),
+        ("hostname=secret", "write `host`"),
+        ("por=1", "write `port`"),
+        ("use=secret", "write `user`"),
+        ("pass=secret", "write `password`"),
+        ("data=secret", "write `database`"),
+        ("skip-ssl=0", "write `ssl`"),
+        ("disable_ssl = '0'", "write `ssl`"),
+        ("skip-ssl-verify-server-cert=0", "write `ssl_verify_server_cert`"),
+    ] {
+        let warning = messages_for(option);
+        for part in ["warning: the option file /", ": line 3: ", advice] {
+            assert_one_message(&warning, part);
+        }
+        assert!(!warning.contains("secret"), "{warning}");
+    }
+}
+
+#[test]
+fn ordinary_options_and_the_groups_of_other_programs_cause_no_warning() {
+    for options in [
+        "\n# sock=/none\n; sock=/none\npassword=\nprotocol=socket\ndatabase=test",
+        "default-character-set=utf8mb4\npager=less\nprompt=db\npassword1=a\nuser_note=a",
+        "skip-ssl\nskip-ssl=1\nskip-ssl=false\nssl=0\ndisable-ssl-verify-server-cert",
+        "[mysqldump]\nsock=/none\nhostname=other\nskip-ssl=0",
+    ] {
+        assert_eq!(messages_for(options), "", "{options}");
+    }
+}
+
+#[test]
+fn the_variables_of_the_standard_clients_do_not_select_the_server_or_the_password() {
+    let line = "MYSQL_HOST=127.0.0.1 MYSQL_TCP_PORT=1 MYSQL_PWD=wrong named-lock holder $FILE x";
+    let free = with_file(line, "[client]\nuser=root");
+    assert_eq!((&*free.stdout, &*free.stderr), ("`x` is free\n", ""));
+}

@@ -6,50 +6,85 @@
 
 use std::{collections::HashMap, env, path::Path};
 
-use super::text_file::TextFile;
+use super::{print_warning, text_file::TextFile};
 use crate::failure::Failure;
+
+const REPEATED_VARIABLE: &str = "DATABASE_URL depends on a variable that is set more than once; using the last value, \
+                                 but Diesel uses the first; set the variable only once";
 
 /// The expanded value of a variable, or the reason why it can't be expanded. The error is reported only if
 /// `DATABASE_URL` depends on the variable.
 type Value = Result<String, String>;
 
-pub fn database_url(path: &Path) -> Result<String, Failure> {
+/// Returns the URL, and the name of its file and line for use in messages.
+pub fn database_url(path: &Path) -> Result<(String, String), Failure> {
     let file = TextFile { kind: "env file", path };
     let text = file.read()?;
-    let (mut parser, mut urls) = (Parser { rest: &text, variables: HashMap::new() }, Vec::new());
-    while !parser.rest.is_empty() {
-        let line = parser.rest;
-        match parser.assignment() {
-            Some((name, value)) => {
-                if name == "DATABASE_URL" && value.as_deref() != Ok("") {
-                    urls.push(value.clone().map_err(|why| file.invalid(format!("DATABASE_URL {why}")))?);
-                }
-                parser.variables.insert(name, value);
-            }
-            // The line is a comment, or uses a syntax that only Docker or systemd accepts. Rewind to the start of the
-            // line, so that exactly this line is skipped below.
-            None => parser.rest = line,
-        }
-        parser.take_while(|c| c != '\n');
-        parser.eat("\n");
+    let mut urls = Vec::new();
+    for (url, line) in Parser::new(&text, Repeated::LastWins).urls() {
+        urls.push((url.map_err(|why| file.invalid(format!("DATABASE_URL {why}")))?, file.line(line)));
     }
-    urls.dedup();
-    match &urls[..] {
-        [] => Err(file.invalid("it has no valid line DATABASE_URL=…")),
-        [url] => Ok(url.clone()),
+    urls.dedup_by(|(url, _), (previous, _)| url == previous);
+    let (url, source) = match urls.len() {
+        0 => return Err(file.invalid("it has no valid line DATABASE_URL=…")),
+        1 => urls.remove(0),
         // The file has conflicting URLs. Diesel would use the first URL, but a shell would use the last one, so refuse
         // to choose.
-        _ => Err(file.invalid("it sets DATABASE_URL twice; remove one")),
+        _ => return Err(file.invalid("it sets DATABASE_URL twice; remove one")),
+    };
+    let urls_of_diesel = Parser::new(&text, Repeated::FirstWins).urls();
+    if urls_of_diesel.first().is_none_or(|(other, _)| other.as_ref() != Ok(&url)) {
+        print_warning(&source, REPEATED_VARIABLE);
     }
+    Ok((url, source))
+}
+
+/// The rule for a variable that a file sets more than once.
+#[derive(PartialEq)]
+enum Repeated {
+    /// The rule of dotenvy.
+    FirstWins,
+    /// The rule of a shell, and of this program.
+    LastWins,
 }
 
 /// A parser for `.env` files. Its parsing methods return `None` on a syntax error.
 struct Parser<'a> {
     rest: &'a str,
     variables: HashMap<&'a str, Value>,
+    repeated: Repeated,
 }
 
 impl<'a> Parser<'a> {
+    fn new(text: &'a str, repeated: Repeated) -> Self {
+        Self { rest: text, variables: HashMap::new(), repeated }
+    }
+
+    /// Parses the whole file. Returns each value of `DATABASE_URL` that is not empty, with its line number.
+    fn urls(mut self) -> Vec<(Value, usize)> {
+        let (text, mut urls) = (self.rest, Vec::new());
+        while !self.rest.is_empty() {
+            let line = self.rest;
+            match self.assignment() {
+                Some((name, value)) => {
+                    if name == "DATABASE_URL" && value.as_deref() != Ok("") {
+                        let earlier_lines = text[..text.len() - line.len()].lines().count();
+                        urls.push((value.clone(), earlier_lines + 1));
+                    }
+                    if self.repeated == Repeated::LastWins || !self.variables.contains_key(name) {
+                        self.variables.insert(name, value);
+                    }
+                }
+                // The line is a comment, or uses a syntax that only Docker or systemd accepts. Rewind to the start of
+                // the line, so that exactly this line is skipped below.
+                None => self.rest = line,
+            }
+            self.take_while(|c| c != '\n');
+            self.eat("\n");
+        }
+        urls
+    }
+
     fn assignment(&mut self) -> Option<(&'a str, Value)> {
         let words = self.take_while(|c| is_in_name(c) || is_blank(c) || c == '.');
         let (["export", name] | [name]) = words.split_whitespace().collect::<Vec<_>>()[..] else { return None };

@@ -5,7 +5,8 @@
 //! - The URL comes from `--url`, from an application's `.env` file (`env_file`), or from the variable `DATABASE_URL`.
 //!   The module `url` translates the URL for the driver (mysql_async). The module `tls` handles the URL's TLS
 //!   parameters.
-//! - A MySQL option file (`option_file`) supplies the settings that the URL leaves out.
+//! - A MySQL option file (`option_file`) supplies the settings that the URL leaves out. The module `include` finds
+//!   the files that it includes.
 //! - The operating system supplies the default user name and socket (`system`).
 //!
 //! The module `connect` opens connections to an `Address`. The module `password` chooses the password for each login,
@@ -15,6 +16,7 @@
 mod challenge;
 mod connect;
 mod env_file;
+mod include;
 mod option_file;
 mod password;
 mod system;
@@ -22,7 +24,7 @@ mod text_file;
 mod tls;
 mod url;
 
-use std::{collections::HashSet, env, path::PathBuf};
+use std::{collections::HashSet, env, fmt::Display, path::PathBuf};
 
 use clap::Args;
 
@@ -79,9 +81,9 @@ impl ServerOptions {
     /// Builds the server's address. Reads the files that the options name, and prompts for the password if
     /// `--ask-password` is given.
     pub fn address(&self) -> Result<Address, Failure> {
-        let url = match &self.env_file {
-            Some(path) => Some(env_file::database_url(path)?),
-            None => self.url.clone().or_else(|| env::var("DATABASE_URL").ok()),
+        let (url, source) = match &self.env_file {
+            Some(path) => env_file::database_url(path).map(|(url, source)| (Some(url), source))?,
+            None => (self.url.clone().or_else(|| env::var("DATABASE_URL").ok()), "the URL".to_owned()),
         };
         let defaults = self.credentials.defaults()?;
         // Don't default to localhost, because each machine could then use its own server, and its locks would not
@@ -96,7 +98,7 @@ impl ServerOptions {
         // Get the password before building the address, because having a password can decide between TCP and a socket.
         let password = self.credentials.password()?;
         let defaults = defaults.with_password(password.clone());
-        let address = address(url.as_deref(), &defaults)?;
+        let address = address(url.as_deref(), &source, &defaults)?;
         let is_inherited = self.url.is_none() && self.env_file.is_none();
         if is_inherited
             && defaults.names_server()
@@ -139,16 +141,33 @@ pub fn nodes(given: &[String], credentials: &Credentials) -> Result<Vec<Node>, F
         return Err(Failure::usage(format!("two nodes have the name `{name}`: give each node its own")));
     }
     let defaults = credentials.defaults()?;
-    let addresses = split.iter().map(|(_, url)| address(Some(url), &defaults)).collect::<Result<Vec<_>, _>>()?;
+    let addresses = split.iter().map(|(name, url)| address(Some(url), &format!("the node `{name}`"), &defaults));
+    let addresses = addresses.collect::<Result<Vec<_>, _>>()?;
     let password = credentials.password()?;
     let names = split.into_iter().map(|(name, _)| name.to_owned());
     let nodes = names.zip(addresses);
     Ok(nodes.map(|(name, address)| Node { name, address: address.with_password_override(password.clone()) }).collect())
 }
 
-fn address(url: Option<&str>, defaults: &ClientOptions) -> Result<Address, Failure> {
-    let source = if url.is_some() { "URL" } else { "address" };
-    Address::new(url, defaults).map_err(|why| Failure::usage(format!("the {source} of the server is not valid: {why}")))
+/// Builds an address, and warns if Diesel would connect elsewhere. `source` tells the user where the URL is from.
+fn address(url: Option<&str>, source: &str, defaults: &ClientOptions) -> Result<Address, Failure> {
+    let what = if url.is_some() { "URL" } else { "address" };
+    let invalid = |why| Failure::usage(format!("the {what} of the server is not valid: {why}"));
+    let address = Address::new(url, defaults).map_err(invalid)?;
+    if let Some(host) = &address.bypassed_host {
+        let why = format!(
+            "using the socket {}, but Diesel connects to {host} by TCP; remove `unix_socket`, or change the host to `localhost`",
+            address.display_name
+        );
+        print_warning(source, &why);
+    }
+    Ok(address)
+}
+
+/// Warns about a setting that other programs read differently. `source` says where the setting is. `why` must not quote
+/// a value that may be a password.
+fn print_warning(source: impl Display, why: &str) {
+    print_stderr(format!("warning: {source}: {why}"));
 }
 
 impl Credentials {

@@ -1,13 +1,10 @@
 //! Reads the groups that apply to all clients, such as `[client]`, from a MySQL or MariaDB option file.
 
-use std::{
-    collections::HashMap,
-    fs,
-    path::{Path, PathBuf},
-};
+use std::{collections::HashMap, path::Path};
 
 use super::{
-    system,
+    include::{self, included_files},
+    print_warning, system,
     text_file::TextFile,
     tls::{Mode, Tls},
 };
@@ -17,6 +14,9 @@ const GROUPS: [&str; 3] = ["client", "client-server", "client-mariadb"];
 
 /// The maximum nesting of `!include`. The limit stops the recursion if files include each other.
 const MAX_DEPTH: usize = 10;
+
+/// The supported options that select the server, the account and the database.
+const LOGIN_OPTIONS: [&str; 7] = ["host", "port", "socket", "protocol", "user", "password", "database"];
 
 /// The supported options whose names begin with `ssl`. Any other `ssl` option is an error, because it is either
 /// misspelt or asks for a check that this program can't perform.
@@ -89,8 +89,9 @@ impl ClientOptions {
         }
         for (line, number) in file.read()?.lines().map(str::trim).zip(1..) {
             let invalid = |why: &str| file.invalid(format!("line {number}: {why}"));
-            if line.starts_with('!') {
-                for path in included_files(line).map_err(|why| invalid(&why))? {
+            let warn = |why: &str| print_warning(file.line(number), why);
+            if line.starts_with(include::MARKERS) {
+                for path in included_files(line, warn).map_err(|why| invalid(&why))? {
                     self.include(&path, is_for_clients, depth + 1)?;
                 }
             } else if let Some(header) = line.strip_prefix('[') {
@@ -98,20 +99,31 @@ impl ClientOptions {
                 is_for_clients = GROUPS.contains(&&*group.trim().to_lowercase());
                 self.has_group |= is_for_clients;
             } else if is_for_clients && !line.starts_with(';') {
-                self.set(without_comment(line)).map_err(|why| invalid(&why))?;
+                self.set(without_comment(line), warn).map_err(|why| invalid(&why))?;
             }
         }
         Ok(())
     }
 
-    fn set(&mut self, line: &str) -> Result<(), String> {
+    fn set(&mut self, line: &str, warn: impl Fn(&str)) -> Result<(), String> {
         let (name, value) = line.split_once(['=', ':']).unwrap_or((line, ""));
         let name = name.trim().to_lowercase().replace('-', "_");
         let name = name.trim_start_matches("loose_").trim_start_matches("enable_");
+        let value = unquote(value.trim());
         let (name, value) = match name.split_once('_') {
-            Some(("skip" | "disable", name @ ("ssl" | "ssl_verify_server_cert"))) => (name, "0".into()),
-            _ => (name, unquote(value.trim())),
+            Some((negation @ ("skip" | "disable"), name @ ("ssl" | "ssl_verify_server_cert"))) => {
+                if value == "0" {
+                    warn(&format!(
+                        "`{negation}_{name}=0` turns `{name}` off here, but on in MariaDB's clients; write `{name}` to turn it on"
+                    ));
+                }
+                (name, "0".into())
+            }
+            _ => (name, value),
         };
+        if let Some(option) = intended_option(name) {
+            warn(&format!("the option `{name}` is ignored; write `{option}`"));
+        }
         if name.starts_with("ssl") && !TLS_OPTIONS.contains(&name) {
             return Err(format!("unknown TLS option `{name}`; known are {}", TLS_OPTIONS.join(", ")));
         }
@@ -127,21 +139,12 @@ fn option_file(path: &Path) -> TextFile<'_> {
     TextFile { kind: "option file", path }
 }
 
-/// Returns the files that an `!include` or `!includedir` directive names. As in the standard command-line clients, a
-/// missing file is skipped, but a missing directory is an error.
-fn included_files(directive: &str) -> Result<Vec<PathBuf>, String> {
-    let mut paths = match directive.split_once(char::is_whitespace).map(|(word, rest)| (word, rest.trim())) {
-        Some(("!include", path)) => vec![PathBuf::from(path)],
-        Some(("!includedir", folder)) => {
-            let entries = fs::read_dir(folder).map_err(|error| format!("{folder}: {error}"))?;
-            let paths = entries.flatten().map(|entry| entry.path());
-            paths.filter(|path| path.extension().is_some_and(|extension| extension == "cnf")).collect()
-        }
-        _ => Vec::new(),
-    };
-    paths.retain(|path| path.try_exists().unwrap_or(true));
-    paths.sort();
-    Ok(paths)
+/// Returns the option that `name` stands for, if `name` is an abbreviation of one of the [`LOGIN_OPTIONS`]. MariaDB's
+/// clients accept such abbreviations. They refuse `hostname`, so that mistake does not go unnoticed there.
+fn intended_option(name: &str) -> Option<&'static str> {
+    // A single letter is ambiguous for every option.
+    let is_abbreviated = |option: &&str| (2..option.len()).contains(&name.len()) && option.starts_with(name);
+    if name == "hostname" { Some("host") } else { LOGIN_OPTIONS.into_iter().find(is_abbreviated) }
 }
 
 fn without_comment(line: &str) -> &str {

@@ -1,4 +1,5 @@
-//! Finds the default socket and user name, which the `mariadb` and `mysql` clients also take from the operating system.
+//! Finds the default socket, the user name and the home directory, which the `mariadb` and `mysql` clients also take
+//! from the operating system.
 
 use std::{env, fs, path::Path};
 
@@ -18,6 +19,10 @@ pub fn user() -> Option<String> {
     let (id, accounts) = (geteuid().as_raw().to_string(), fs::read_to_string("/etc/passwd").unwrap_or_default());
     let account = accounts.lines().find(|line| line.split(':').nth(2) == Some(&id));
     account.and_then(|line| line.split(':').next()).map(Into::into).or(variable("USER")).or(variable("LOGNAME"))
+}
+
+pub fn home() -> Option<String> {
+    variable("HOME")
 }
 
 fn variable(name: &str) -> Option<String> {

@@ -32,6 +32,11 @@ impl TextFile<'_> {
         Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
     }
 
+    /// Names this file and the line `number`, for use in a message.
+    pub fn line(&self, number: usize) -> String {
+        format!("the {} {}: line {number}", self.kind, self.path.display())
+    }
+
     /// Returns a usage error that names this file. `why` must not quote the file's content, which may include
     /// passwords.
     pub fn invalid(&self, why: impl Display) -> Failure {

@@ -48,6 +48,9 @@ pub struct Address {
     /// The server's name in messages: `host:port` or the path of the socket. It contains neither the user nor the
     /// password.
     pub display_name: String,
+    /// The URL's host, if Diesel connects to that host while this program uses the URL's `unix_socket`. Diesel uses the
+    /// socket only if the host is `localhost`.
+    pub(super) bypassed_host: Option<String>,
 }
 
 impl Address {
@@ -67,7 +70,9 @@ impl Address {
         };
 
         let host = defaults.get("host").filter(|_| !has_url).or(url.host_str()).unwrap_or_default().to_owned();
-        let socket = take("unix_socket").or(take("socket"));
+        let unix_socket = take("unix_socket");
+        let bypassed_host = (unix_socket.is_some() && !matches!(&*host, "" | "localhost")).then(|| host.clone());
+        let socket = unix_socket.or(take("socket"));
         let port = match (url.port(), defaults.get("port")) {
             (None, Some(port)) => port.parse().map_err(|_| "the option file's `port` must be a number up to 65535")?,
             (port, _) => port.unwrap_or(3306),
@@ -96,7 +101,7 @@ impl Address {
             // `diesel-async` sets the next two options in the same way on the connections that it opens.
             .stmt_cache_size(0)
             .client_found_rows(true);
-        Ok(Self { opts, tls, connect_timeout, passwords: Arc::default(), display_name })
+        Ok(Self { opts, tls, connect_timeout, passwords: Arc::default(), display_name, bypassed_host })
     }
 
     pub fn database(&self) -> Option<String> {

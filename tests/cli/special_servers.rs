@@ -1,0 +1,51 @@
+//! Tests `named-lock run` with servers in unusual states. Each test starts its own servers, so CI skips these
+//! tests (see `release_tests` in `tests/suites.sh`).
+
+use diesel::connection::SimpleConnection;
+use test_server::{Product, Server};
+use testkit::{
+    clusters::group::{Mode, make_fail, start_group},
+    common::*,
+    program::Program,
+};
+
+use crate::{fixture::*, login::url_of};
+
+/// Offline mode refuses only accounts that are not administrators.
+const CREATE_ACCOUNT: &str = "CREATE USER app; GRANT SELECT ON test.* TO app";
+
+/// Asserts that `server` refuses logins, and that a run with `-w` retries until offline mode is switched off.
+#[track_caller]
+fn assert_run_waits_until_online(server: &Server) {
+    let url = url_of("app", server.url());
+    let refused = finish(tool_at(&url, &["run", "x", "true"]));
+    assert_eq!(refused.status, 69);
+    assert_one_message(&refused.stderr, "offline mode");
+
+    let mut run = Program::start(&mut tool_at(&url, &["run", "-w", "1h", "--verbose", "x", "true"]));
+    run.stderr.wait_for("offline mode");
+    connect_to(server).batch_execute("SET GLOBAL offline_mode = OFF").unwrap();
+    assert_eq!(run.status(), 0, "{}", run.stderr);
+}
+
+#[test]
+fn a_run_with_a_timeout_waits_for_a_server_that_an_administrator_took_offline() {
+    if Product::wanted().is_mariadb() {
+        return skip("MySQL");
+    }
+    let server = private_server();
+    connect_to(&server).batch_execute(&format!("{CREATE_ACCOUNT}; SET GLOBAL offline_mode = ON")).unwrap();
+    assert_run_waits_until_online(&server);
+}
+
+#[test]
+fn a_run_with_a_timeout_waits_for_a_member_that_has_failed_out_of_its_group() {
+    if Product::wanted() != Product::MySql {
+        return skip("the newest MySQL");
+    }
+    let [healthy, failing] = start_group(Mode::MultiPrimary);
+    connect_to(&healthy).batch_execute(CREATE_ACCOUNT).unwrap();
+    make_fail(&failing, &healthy);
+    wait_until("offline mode", || number(&mut connect_to(&failing), "SELECT @@offline_mode AS number") == Some(1));
+    assert_run_waits_until_online(&failing);
+}
