@@ -96,11 +96,9 @@ fn a_performance_schema_without_room_for_locks_or_threads_does_not_give_an_empty
         let mut conn = connect_to(&server);
         assert_eq!(get_lock(&mut conn, name.as_str(), 0), Some(1));
         let outcome = named_locks(&mut conn);
-        let Err(OperatorError::ListUnavailable { reason, remedy, .. }) = outcome else {
-            panic!("{setting}: {outcome:?}")
-        };
+        let Err(OperatorError::ListUnavailable { remedy, .. }) = outcome else { panic!("{setting}: {outcome:?}") };
         if is_mysql() {
-            assert!(reason.contains(&setting), "{setting}: {reason}");
+            assert!(remedy.contains(&setting), "{setting}: {remedy}");
         } else {
             conn.batch_execute(remedy).unwrap();
             assert!(listed_state(&named_locks(&mut conn).unwrap(), &name).is_some(), "{setting}");

@@ -204,14 +204,20 @@ async fn check_sizes<D: Driver<C>, C>(conn: &mut C) -> Result<(), OperatorError>
         UNION ALL SELECT 'thread classes', @@performance_schema_max_thread_classes <> 0";
 
     let sizes = query_privileged::<D, C, Setting>(conn, Privilege::PerformanceSchema, QUERY).await?;
-    let reason = match sizes.iter().find(|size| !size.is_on).map(|size| size.name.as_str()) {
+    let (reason, remedy) = match sizes.iter().find(|size| !size.is_on).map(|size| size.name.as_str()) {
         None => return Ok(()),
-        Some("locks") => "`performance_schema_max_metadata_locks` is 0",
-        Some("threads") => "`performance_schema_max_thread_instances` is 0",
-        Some(_) => "`performance_schema_max_thread_classes` is 0",
+        Some("locks") => (
+            "its Performance Schema has no room for locks",
+            "remove `performance_schema_max_metadata_locks = 0` from its configuration and start it again",
+        ),
+        Some("threads") => (
+            "its Performance Schema has no room for threads",
+            "remove `performance_schema_max_thread_instances = 0` from its configuration and start it again",
+        ),
+        Some(_) => (
+            "its Performance Schema has no room for thread classes",
+            "remove `performance_schema_max_thread_classes = 0` from its configuration and start it again",
+        ),
     };
-    Err(OperatorError::ListUnavailable {
-        reason,
-        remedy: "remove that setting from its configuration and start it again",
-    })
+    Err(OperatorError::ListUnavailable { reason, remedy })
 }
