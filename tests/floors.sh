@@ -46,7 +46,7 @@ test_in() {
     build "${@:3}"
     for server in "${servers[@]}"; do
         # --ci skips MySQL here, because the differences between Diesel versions are the same on both servers.
-        [[ -n $ci && $server == mysql ]] || plan "$server" "${expensive_tests[*]/#/--skip }" "${built[@]}"
+        [[ -n $ci && $server == mysql ]] || plan "$server" "${expensive_tests[*]/#/--skip } ${release_tests[*]/#/--skip }" "${built[@]}"
     done
     run_suites
 }
