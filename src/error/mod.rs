@@ -138,7 +138,7 @@ pub enum NamedLockError {
     ///
     /// A blocking [`NamedLockPool`](crate::pool::NamedLockPool) or a `Quorum` also returns this error if an outer
     /// section of the calling thread holds the lock or is waiting for it. A thread that holds the lock through one of
-    /// their guards gets [`Timeout`](Self::Timeout) instead.
+    /// their guards waits until its timeout instead.
     #[error("{}", already_held(.name, *.connection_id))]
     #[non_exhaustive]
     AlreadyHeld {
