@@ -5,26 +5,14 @@ use std::{thread, time::Duration};
 
 use diesel_named_lock::{NamedLockError, NamedLockExt};
 
-use testkit::common::*;
-
-use crate::proxies::*;
+use testkit::{common::*, real_proxy::RealProxy};
 
 /// HAProxy's `timeout client` and `timeout server`. The value leaves room for a ping that is late on a busy machine.
 const IDLE: Duration = Duration::from_secs(6);
 
-fn haproxy() -> Option<Proxy> {
-    let (idle, upstream) = (IDLE.as_millis(), upstream());
-    Proxy::start("haproxy", |port, _| {
-        format!(
-            "defaults\n  mode tcp\n  timeout connect 5s\n  timeout client {idle}ms\n  timeout server {idle}ms\n\
-             listen mysql\n  bind 127.0.0.1:{port}\n  server one {upstream}\n"
-        )
-    })
-}
-
 #[test]
 fn behind_haproxy_a_section_that_is_idle_for_longer_than_its_timeout_is_lost() {
-    let Some(proxy) = haproxy() else { return skip_without("HAProxy") };
+    let Some(proxy) = RealProxy::haproxy(server(), IDLE) else { return skip_without("HAProxy") };
     let name = unique_name("idle");
     let mut conn = proxy.connect();
     let own = id(&mut conn);
@@ -38,7 +26,7 @@ fn behind_haproxy_a_section_that_is_idle_for_longer_than_its_timeout_is_lost() {
 
 #[test]
 fn behind_haproxy_keep_alive_while_keeps_the_lock() {
-    let Some(proxy) = haproxy() else { return skip_without("HAProxy") };
+    let Some(proxy) = RealProxy::haproxy(server(), IDLE) else { return skip_without("HAProxy") };
     let name = unique_name("kept_alive");
     let outcome: Result<_, NamedLockError> = proxy.connect().with_named_lock(&name, AMPLE_TIME, |conn| {
         Ok(conn.keep_alive_while(IDLE / 12, |watch| {
@@ -53,7 +41,7 @@ fn behind_haproxy_keep_alive_while_keeps_the_lock() {
 /// `docs/deployments.md` warns that HAProxy treats a connection that waits for a lock as idle.
 #[test]
 fn behind_haproxy_a_wait_longer_than_its_timeout_returns_broken_and_leaves_no_waiter() {
-    let Some(proxy) = haproxy() else { return skip_without("HAProxy") };
+    let Some(proxy) = RealProxy::haproxy(server(), IDLE) else { return skip_without("HAProxy") };
     let name = unique_name("waiting");
     let mut conn = proxy.connect();
     let own = id(&mut conn);

@@ -15,7 +15,6 @@ mod listing;
 #[cfg(feature = "async")]
 mod nonblocking;
 mod privileges;
-mod proxies;
 mod proxy;
 mod report;
 mod router;

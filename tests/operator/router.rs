@@ -13,32 +13,16 @@ use diesel_named_lock::{
     operator::{Severity, Topic, server_report},
 };
 
-use testkit::common::*;
+use testkit::{common::*, real_proxy::RealProxy};
 
-use crate::{proxies::*, report::assert_finding};
-
-/// Starts MySQL Router with a minimal configuration. `routing` adds options to the `[routing]` group, and `others` adds
-/// further groups.
-fn router(routing: &str, others: &str) -> Option<Proxy> {
-    let (upstream, unpacked) = (upstream(), proxies_folder()?);
-    Proxy::start("mysqlrouter", |port, folder| {
-        let (folder, unpacked) = (folder.display(), unpacked.display());
-        format!(
-            "[DEFAULT]\nlogging_folder={folder}\nruntime_folder={folder}\ndata_folder={folder}\n\
-             plugin_folder={unpacked}/usr/lib/mysqlrouter/plugin\n\
-             [routing:mysql]\nbind_address=127.0.0.1\nbind_port={port}\ndestinations={upstream}\n\
-             routing_strategy=first-available\nprotocol=classic\nclient_ssl_mode=DISABLED\nserver_ssl_mode=DISABLED\n\
-             {routing}\n{others}\n"
-        )
-    })
-}
+use crate::report::assert_finding;
 
 #[test]
 fn mysql_router_is_recognized_by_its_connection_attributes() {
     if !is_mysql() {
         return skip("MySQL");
     }
-    let Some(router) = router("", "") else { return skip_without("MySQL Router") };
+    let Some(router) = RealProxy::router(server(), "", "") else { return skip_without("MySQL Router") };
     let report = server_report(&mut router.connect()).unwrap();
     assert_finding(&report, Topic::Proxy, Severity::Warning, "MySQL Router");
 }
@@ -50,7 +34,7 @@ fn behind_mysql_router_an_expired_fractional_timeout_returns_broken_and_whole_se
     if !is_mysql() {
         return skip("MySQL");
     }
-    let Some(router) = router("", "") else { return skip_without("MySQL Router") };
+    let Some(router) = RealProxy::router(server(), "", "") else { return skip_without("MySQL Router") };
     let name = unique_name("fraction");
     let _elsewhere = hold_elsewhere(&name);
     let wait = |timeout| router.connect().with_named_lock(&name, timeout, |_| Ok::<_, NamedLockError>(()));
@@ -69,7 +53,7 @@ fn behind_mysql_router_with_connection_sharing_each_client_keeps_its_own_session
         return skip("MySQL");
     }
     let pool = "[connection_pool]\nmax_idle_server_connections=8\n";
-    let Some(router) = router("connection_sharing=1\nconnection_sharing_delay=0", pool) else {
+    let Some(router) = RealProxy::router(server(), "connection_sharing=1\nconnection_sharing_delay=0", pool) else {
         return skip_without("MySQL Router");
     };
     let name = unique_name("shared");
@@ -109,7 +93,7 @@ fn the_pool_of_mysql_router_keeps_the_lock_of_a_client_that_closes_while_it_hold
     }
     const IDLE: Duration = Duration::from_secs(2);
     let pool = format!("[connection_pool]\nmax_idle_server_connections=8\nidle_timeout={}\n", IDLE.as_secs());
-    let Some(router) = router("", &pool) else { return skip_without("MySQL Router") };
+    let Some(router) = RealProxy::router(server(), "", &pool) else { return skip_without("MySQL Router") };
     let name = unique_name("pooled");
     let mut conn = router.connect();
     assert_eq!(get_lock(&mut conn, &name, 0), Some(1));

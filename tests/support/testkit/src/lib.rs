@@ -17,5 +17,6 @@ pub mod logged;
 pub mod nonblocking;
 pub mod program;
 pub mod proxy;
+pub mod real_proxy;
 pub mod round_trips;
 pub mod statement_failures;
