@@ -1,9 +1,10 @@
-//! A TCP proxy that simulates network faults. It can partition, close or reset connections, and send new ones to
-//! another server.
+//! A TCP proxy that simulates network faults. It can partition, close or reset connections, lose their packets, and
+//! send new connections to another server.
 
 use std::{
     io::{ErrorKind, Read, Write},
     net::{Shutdown, SocketAddr, TcpListener, TcpStream},
+    ptr,
     sync::{
         Arc, Mutex, PoisonError,
         atomic::{AtomicBool, Ordering},
@@ -30,6 +31,14 @@ struct Shared {
     links: Mutex<Vec<Arc<Link>>>,
     is_dropped: AtomicBool,
     latency: Duration,
+    breakpoint: Mutex<Option<Breakpoint>>,
+}
+
+/// The request at which a connection is partitioned: the first one that contains `text`, after `skip` such requests.
+#[derive(Clone, Copy)]
+struct Breakpoint {
+    text: &'static str,
+    skip: u32,
 }
 
 /// One connection through the proxy. Its sockets are closed when both of its forwarding threads have ended.
@@ -40,6 +49,7 @@ struct Link {
     /// Whether a request or a response has been held back during the current partition.
     has_withheld: AtomicBool,
     latency: Duration,
+    breakpoint: Mutex<Option<Breakpoint>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,7 +69,8 @@ impl Proxy {
         let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a free port");
         let port = listener.local_addr().expect("an address").port();
         let upstream = Mutex::new(address(server));
-        let shared = Arc::new(Shared { upstream, links: Mutex::default(), is_dropped: false.into(), latency });
+        let (links, breakpoint) = Default::default();
+        let shared = Arc::new(Shared { upstream, links, is_dropped: false.into(), latency, breakpoint });
         let url = server.tcp_url().replace(&address(server).to_string(), &format!("127.0.0.1:{port}"));
         let accepting = Arc::clone(&shared);
         thread::spawn(move || {
@@ -91,6 +102,23 @@ impl Proxy {
         });
     }
 
+    /// Partitions each new connection just before the server would receive a request that contains `text`. The first
+    /// `skip` such requests get through. The connection must not be encrypted.
+    pub fn partition_at(&self, text: &'static str, skip: u32) {
+        *lock(&self.shared.breakpoint) = Some(Breakpoint { text, skip });
+    }
+
+    /// Drops every packet that clients send on existing connections, for the duration `outage`. Unlike in a
+    /// [partition](Self::partition), the kernel acknowledges nothing, so data arrives only when TCP resends it.
+    #[cfg(target_os = "linux")]
+    pub fn lose_packets_for(&self, outage: Duration) {
+        // This filter is the single BPF instruction `ret #0`, which accepts no packet.
+        let drop_all = [socket2::SockFilter::new(0x06, 0, 0, 0)];
+        self.each(|link| SockRef::from(&link.client).attach_filter(&drop_all).expect("SO_ATTACH_FILTER"));
+        thread::sleep(outage);
+        self.each(|link| SockRef::from(&link.client).detach_filter().expect("SO_DETACH_FILTER"));
+    }
+
     /// Ends a partition, and delivers the data that was held back.
     pub fn resume(&self) {
         self.each(|link| link.set(Mode::Forward));
@@ -99,9 +127,11 @@ impl Proxy {
     /// Waits until the partition has held back some data. That is either a request, or the response to a request that
     /// was already in flight.
     pub fn until_withheld(&self) {
-        wait_until("something to be withheld", || {
-            lock(&self.shared.links).iter().any(|link| link.has_withheld.load(Ordering::Relaxed))
-        });
+        wait_until("something to be withheld", || self.has_withheld());
+    }
+
+    pub fn has_withheld(&self) -> bool {
+        lock(&self.shared.links).iter().any(|link| link.has_withheld.load(Ordering::Relaxed))
     }
 
     /// Closes all connections. Both the client and the server see an orderly close.
@@ -161,7 +191,8 @@ impl Shared {
             end.set_read_timeout(Some(POLL)).expect("SO_RCVTIMEO");
         }
         let (mode, has_withheld) = (Mutex::new(Mode::Forward), AtomicBool::new(false));
-        let link = Arc::new(Link { client, server, mode, has_withheld, latency: self.latency });
+        let breakpoint = Mutex::new(*lock(&self.breakpoint));
+        let link = Arc::new(Link { client, server, mode, has_withheld, latency: self.latency, breakpoint });
         lock(&self.links).push(Arc::clone(&link));
         let back = Arc::clone(&link);
         thread::spawn(move || link.pump(&link.client, &link.server));
@@ -180,6 +211,17 @@ impl Link {
         }
     }
 
+    fn check_breakpoint(&self, request: &[u8]) {
+        let mut breakpoint = lock(&self.breakpoint);
+        let Some(Breakpoint { text, skip }) = *breakpoint else { return };
+        if String::from_utf8_lossy(request).contains(text) {
+            *breakpoint = skip.checked_sub(1).map(|skip| Breakpoint { text, skip });
+            if skip == 0 {
+                self.set(Mode::Silent);
+            }
+        }
+    }
+
     /// Forwards data in one direction, according to the current [`Mode`], until the connection ends.
     fn pump(&self, mut from: &TcpStream, mut to: &TcpStream) {
         let mut buffer = [0; 16 * 1024];
@@ -192,8 +234,11 @@ impl Link {
                     Err(error) if is_timeout(error.kind()) => None,
                     Err(_) => Some(0),
                 };
-                if read.is_some() {
+                if let Some(size) = read {
                     thread::sleep(self.latency);
+                    if ptr::eq(from, &self.client) {
+                        self.check_breakpoint(&buffer[..size]);
+                    }
                 }
             }
             // Hold the mutex during the write, so that no data gets through after a partition has begun.
