@@ -27,6 +27,7 @@ mod output;
 mod quorum;
 mod recipes;
 mod rotation;
+mod router;
 mod run;
 mod run_as_job;
 mod several;
