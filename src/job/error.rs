@@ -176,6 +176,10 @@ pub enum JobError {
     /// This error is returned only by a job with [`wait_for_lock`](super::SingletonJob::wait_for_lock) or
     /// [`lock_per_key`](super::SingletonJob::lock_per_key). Other jobs return [`Busy`](super::JobOutcome::Busy)
     /// instead.
+    ///
+    /// The holder may be about to start this same key, because a run records its start just after it has acquired the
+    /// lock. So with a zero `wait_for_lock`, hosts that call in the same instant can get this error. To avoid that,
+    /// wait for a few seconds, or use `lock_per_key`.
     #[error(
         "job `{job}` has not run for key {:?}: another run holds its lock{}; try again, wait longer, or use a lock per key \
          on all machines",

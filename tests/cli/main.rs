@@ -30,6 +30,7 @@ mod rotation;
 mod router;
 mod run;
 mod run_as_job;
+mod same_instant;
 mod several;
 mod special_servers;
 mod stopping;

@@ -1,6 +1,7 @@
 //! Runs the command lines and the script from docs/cli.md, and the command lines from docs/jobs.md.
 
 use std::{
+    collections::HashSet,
     fs,
     os::unix::fs::{PermissionsExt, symlink},
     time::SystemTime,
@@ -15,7 +16,7 @@ use testkit::{
     program::{Finished, Program},
 };
 
-use crate::fixture::*;
+use crate::{fixture::*, same_instant::race};
 
 const MANUAL: &str = include_str!("../../docs/cli.md");
 
@@ -49,15 +50,17 @@ fn wait_until_one_call_waits(database: &Database) {
     wait_until("a call to wait for its lock", || number(conn, &waiters) == Some(1));
 }
 
-/// A host on which the crontab line of docs/cli.md runs that page's backup script. The test scripts `dump` and `curl`
+/// Hosts on which the crontab line of docs/cli.md runs that page's backup script. The test scripts `dump` and `curl`
 /// stand in for the real programs.
-struct BackupHost {
+struct BackupHosts {
     line: String,
+    /// How many hosts start the line together.
+    count: usize,
     folder: TempDir,
     database: Database,
 }
 
-impl BackupHost {
+impl BackupHosts {
     fn new() -> Self {
         let (line, folder) = recipe("*/10 * * * * ", "dump", "dump");
         let database = database();
@@ -68,32 +71,59 @@ impl BackupHost {
         // Move the start of the next period about 12 hours away, so that no period begins during the test.
         let hour = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs() / 3600;
         let line = line.replace("--offset 2h", &format!("--offset {}h", (hour + 12) % 24));
-        let host = Self { line: line.replace(" report ", &format!(" {} ", database.name)), folder, database };
+        let hosts =
+            Self { line: line.replace(" report ", &format!(" {} ", database.name)), count: 3, folder, database };
 
         let script = MANUAL.split_once("```bash\n").and_then(|(_, rest)| rest.split_once("```")).expect("a script").0;
         // Let a child process write the script. If this process opened the file, a child that another test is starting
         // could inherit the descriptor, and executing the script would fail with "Text file busy".
         let mut write = shell(r#"printf %s "$0" >report && chmod +x report"#);
-        write.arg(script.replace("/srv/shop", host.folder.path().to_str().unwrap())).current_dir(&host.folder);
+        write.arg(script.replace("/srv/shop", hosts.folder.path().to_str().unwrap())).current_dir(&hosts.folder);
         assert_eq!(finish(write).status, 0);
-        host
+        hosts
     }
 
-    /// Runs the crontab line as cron does. `variables` controls the test scripts.
-    fn call(&self, variables: &str) -> Finished {
+    /// Changes the crontab line as docs/cli.md advises for certain days.
+    fn use_date_as_key(&mut self) {
+        let key = MANUAL.split('`').find(|code| code.starts_with("--once-for") && code.contains(r"\%")).expect("a key");
+        self.replace_options("--once-per", "--retry-backoff", key);
+    }
+
+    /// Replaces the options from `first` up to, but not including, `next`.
+    fn replace_options(&mut self, first: &str, next: &str, options: &str) {
+        let range = self.line.find(first).expect(first)..self.line.find(next).expect(next);
+        self.line.replace_range(range, &format!("{options} "));
+    }
+
+    /// Starts the crontab line on one host, as cron does. `variables` controls the test scripts.
+    fn start(&self, variables: &str) -> Program {
         let folder = self.folder.path().display();
         let line = self.line.replace(r"\%", "%");
         let start = format!(r#"exec setsid env -i PATH={folder}:/usr/bin:/bin {variables} /bin/sh -c "$0" </dev/null"#);
-        Program::start(shell(&start).arg(line).current_dir(&self.folder)).finish()
+        Program::start(shell(&start).arg(line).current_dir(&self.folder))
     }
 
-    /// Asserts the exit status and the standard output of a call, and the contents of the backup after that call.
+    /// Starts the crontab line on all hosts together. Returns the sum of their exit statuses, and all of their output.
+    fn call(&self, variables: &str) -> Finished {
+        let mut hosts: Vec<_> = (0..self.count).map(|_| self.start(variables)).collect();
+        let calls = hosts.iter_mut().map(Program::finish);
+        let sum = calls.reduce(|sum, call| Finished {
+            status: sum.status + call.status,
+            stdout: sum.stdout + &call.stdout,
+            stderr: sum.stderr + &call.stderr,
+        });
+        sum.expect("a host")
+    }
+
+    /// Asserts the exit status and the standard output of a [`call`](Self::call), and the contents of the backup
+    /// afterwards. A message must accompany the status 75, and no other status.
     #[track_caller]
     fn assert_call(&self, variables: &str, status: i32, stdout: &str, backup: &str) {
         let call = self.call(variables);
         let mut unpack = shell("gunzip <backups/shop.sql.gz");
         unpack.current_dir(&self.folder);
         assert_eq!((call.status, &*call.stdout, &*finish(unpack).stdout), (status, stdout, backup), "{}", call.stderr);
+        assert_eq!(call.stderr.is_empty(), status != 75, "{}", call.stderr);
         assert_eq!(fs::read_dir(self.folder.path().join("backups")).unwrap().count(), 1, "a temporary file is left");
     }
 
@@ -106,58 +136,108 @@ impl BackupHost {
 
 #[test]
 fn a_skipped_call_of_the_backup_script_keeps_the_backup_and_sends_no_ping() {
-    let host = BackupHost::new();
-    host.assert_call("ROWS=first", 0, "ping\n", "first");
-    host.assert_call("ROWS=second", 0, "", "first");
-    let backup = fs::metadata(host.folder.path().join("backups/shop.sql.gz")).unwrap();
+    let hosts = BackupHosts::new();
+    hosts.assert_call("ROWS=first", 0, "ping\n", "first");
+    hosts.assert_call("ROWS=second", 0, "", "first");
+    let backup = fs::metadata(hosts.folder.path().join("backups/shop.sql.gz")).unwrap();
     assert_eq!(backup.permissions().mode() & 0o777, 0o600);
 }
 
 #[test]
 fn a_failed_dump_in_the_backup_script_keeps_the_old_backup_and_is_retried() {
-    let host = BackupHost::new();
-    host.assert_call("ROWS=old", 0, "ping\n", "old");
-    host.let_minutes_pass(24 * 60);
-    host.assert_call("ROWS=partial DUMP_STATUS=3", 3, "", "old");
-    host.let_minutes_pass(10);
-    host.assert_call("ROWS=new", 0, "ping\n", "new");
+    let hosts = BackupHosts::new();
+    hosts.assert_call("ROWS=old", 0, "ping\n", "old");
+    hosts.let_minutes_pass(24 * 60);
+    hosts.assert_call("ROWS=partial DUMP_STATUS=3", 3, "", "old");
+    hosts.let_minutes_pass(10);
+    hosts.assert_call("ROWS=new", 0, "ping\n", "new");
 }
 
 #[test]
 fn a_failed_ping_in_the_backup_script_does_not_repeat_the_backup() {
-    let host = BackupHost::new();
-    host.assert_call("ROWS=first CURL_STATUS=22", 0, "ping\n", "first");
-    host.let_minutes_pass(10);
-    host.assert_call("ROWS=second", 0, "", "first");
+    let hosts = BackupHosts::new();
+    hosts.assert_call("ROWS=first CURL_STATUS=22", 0, "ping\n", "first");
+    hosts.let_minutes_pass(10);
+    hosts.assert_call("ROWS=second", 0, "", "first");
 }
 
 #[test]
 fn a_log_and_an_alert_in_the_crontab_line_are_unaffected_by_skipped_calls() {
-    let mut host = BackupHost::new();
-    host.line += " >>log || echo alert";
-    assert_eq!(host.call("DUMP_STATUS=3").stdout, "alert\n");
-    assert_eq!(host.call("ROWS=early").stdout, "");
-    host.let_minutes_pass(10);
-    host.assert_call("ROWS=first", 0, "", "first");
-    host.assert_call("ROWS=second", 0, "", "first");
-    assert_eq!(fs::read_to_string(host.folder.path().join("log")).unwrap(), "ping\n");
+    let mut hosts = BackupHosts::new();
+    hosts.line += " >>log || echo alert";
+    assert_eq!(hosts.call("DUMP_STATUS=3").stdout, "alert\n");
+    assert_eq!(hosts.call("ROWS=early").stdout, "");
+    hosts.let_minutes_pass(10);
+    hosts.assert_call("ROWS=first", 0, "", "first");
+    hosts.assert_call("ROWS=second", 0, "", "first");
+    assert_eq!(fs::read_to_string(hosts.folder.path().join("log")).unwrap(), "ping\n");
+}
+
+#[test]
+fn the_job_of_the_crontab_line_can_be_run_again_by_hand_after_a_failure_and_after_a_success() {
+    let mut hosts = BackupHosts::new();
+    for _ in 0..3 {
+        assert_eq!(hosts.call("DUMP_STATUS=3").status, 3);
+        hosts.let_minutes_pass(30);
+    }
+    assert_eq!(hosts.call("ROWS=given_up").stdout, "");
+    hosts.count = 1;
+    hosts.replace_options("--retry-backoff", "--max-time", "");
+    hosts.assert_call("ROWS=first", 0, "ping\n", "first");
+    hosts.assert_call("ROWS=second", 0, "", "first");
+    hosts.replace_options("--once-per", "--max-time", "--once-for again");
+    hosts.assert_call("ROWS=third", 0, "ping\n", "third");
+}
+
+/// Returns two settings of `TZ` whose dates are a day apart. It is about noon in both time zones, so neither date
+/// changes during a test.
+fn today_and_tomorrow() -> [String; 2] {
+    let hour = (SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs() / 3600 + 12) % 24;
+    [format!("TZ=AAA+{hour}"), format!("TZ=AAA-{}", 24 - hour)]
+}
+
+#[test]
+fn with_the_date_as_its_key_the_crontab_line_is_silent_on_a_host_that_calls_in_the_same_instant() {
+    let mut hosts = BackupHosts::new();
+    hosts.use_date_as_key();
+    let [today, _] = today_and_tomorrow();
+    let [winner, loser] = race(server(), &hosts.database.name, |url| {
+        fs::write(hosts.folder.path().join(".env"), format!("DATABASE_URL={url}\n")).unwrap();
+        hosts.start(&today)
+    });
+    winner.assert_ends(0, "ping\n");
+    loser.assert_ends(0, "");
+}
+
+#[test]
+fn with_the_date_as_its_key_a_day_that_is_given_up_is_reported_by_each_call_unless_it_is_quiet() {
+    let mut hosts = BackupHosts::new();
+    hosts.use_date_as_key();
+    let [today, _] = today_and_tomorrow();
+    for _ in 0..3 {
+        assert_eq!(hosts.start(&format!("{today} DUMP_STATUS=3")).status(), 3);
+        hosts.let_minutes_pass(30);
+    }
+    let reported = hosts.call(&today);
+    assert_eq!((reported.status, reported.stderr.matches("given up").count()), (3 * 75, 3));
+    hosts.line = hosts.line.replace(" -n ", " -n -q ");
+    let quiet = hosts.call(&today);
+    assert_eq!((quiet.status, &*quiet.stderr), (3 * 75, ""));
 }
 
 #[test]
 fn with_the_date_as_its_key_the_crontab_line_runs_once_a_day_and_reports_skipping_a_failed_day() {
-    let mut host = BackupHost::new();
-    let key = MANUAL.split('`').find(|code| code.starts_with("--once-for") && code.contains(r"\%")).expect("a key");
-    let period = host.line.find("--once-per").unwrap()..host.line.find(" --retry-backoff").unwrap();
-    host.line.replace_range(period, key);
-    // Set the date through `TZ`. It is about noon in both of these time zones, which are a day apart.
-    let hour = (SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs() / 3600 + 12) % 24;
-    let [today, tomorrow] = [format!("TZ=AAA+{hour}"), format!("TZ=AAA-{}", 24 - hour)];
-    host.assert_call(&format!("{today} ROWS=first"), 0, "ping\n", "first");
-    host.assert_call(&format!("{today} ROWS=second"), 0, "", "first");
-    host.assert_call(&format!("{tomorrow} DUMP_STATUS=3"), 3, "", "first");
-    host.assert_call(&format!("{tomorrow} ROWS=early"), 75, "", "first");
-    host.let_minutes_pass(10);
-    host.assert_call(&format!("{tomorrow} ROWS=next"), 0, "ping\n", "next");
+    let mut hosts = BackupHosts::new();
+    hosts.use_date_as_key();
+    // With several hosts, the statuses on the failed day would depend on timing.
+    hosts.count = 1;
+    let [today, tomorrow] = today_and_tomorrow();
+    hosts.assert_call(&format!("{today} ROWS=first"), 0, "ping\n", "first");
+    hosts.assert_call(&format!("{today} ROWS=second"), 0, "", "first");
+    hosts.assert_call(&format!("{tomorrow} DUMP_STATUS=3"), 3, "", "first");
+    hosts.assert_call(&format!("{tomorrow} ROWS=early"), 75, "", "first");
+    hosts.let_minutes_pass(10);
+    hosts.assert_call(&format!("{tomorrow} ROWS=next"), 0, "ping\n", "next");
 }
 
 #[test]
@@ -166,12 +246,34 @@ fn the_crontab_line_runs_on_one_of_three_hosts_and_the_others_are_silent() {
     let database = database();
     assert_eq!(finish(tool_at(&database.url, &["init", "--apply"])).status, 0);
     fs::write(folder.path().join(".env"), format!("DATABASE_URL={}\n", database.url)).unwrap();
-    let hosts = [(); 3].map(|()| start_as_service("PATH=/usr/bin:/bin SHELL=/bin/sh", &line).finish());
+    let hosts =
+        [(); 3].map(|()| start_as_service("PATH=/usr/bin:/bin SHELL=/bin/sh", &line)).map(|mut host| host.finish());
     assert!(hosts.iter().all(|host| host.status == 0 && host.stderr.is_empty()), "{hosts:?}");
-    assert!(hosts[0].stdout.ends_with("T02:00:00Z\n"), "{hosts:?}");
-    // A new period may begin during the test, so another host may run the job too. That host must not repeat the first
-    // host's period.
-    assert!(hosts[1..].iter().all(|host| host.stdout != hosts[0].stdout), "{hosts:?}");
+    assert_no_period_is_repeated(&hosts, "T02:00:00Z\n");
+}
+
+/// Asserts that at least one host has run the script `period`, and that each period's start ends with `suffix`. A new
+/// period may begin during a test, so a second host may run the job too, but not for the same period.
+#[track_caller]
+fn assert_no_period_is_repeated(hosts: &[Finished], suffix: &str) {
+    let periods: Vec<_> = hosts.iter().map(|host| &host.stdout).filter(|period| !period.is_empty()).collect();
+    assert!(!periods.is_empty() && periods.iter().all(|period| period.ends_with(suffix)), "{hosts:?}");
+    assert_eq!(HashSet::<_>::from_iter(&periods).len(), periods.len(), "{hosts:?}");
+}
+
+#[test]
+fn each_of_two_schedules_runs_once_if_three_hosts_start_both_together() {
+    let database = database();
+    init(&database, &[]);
+    let start = |program| {
+        let line = format!("{} ./period", line_in_jobs_guide(program).replace("backup", &database.name));
+        [(); 3].map(|()| Program::start(shell(&line).env("DATABASE_URL", &database.url)))
+    };
+    for hosts in ["./incremental", "./full"].map(start) {
+        let hosts = hosts.map(|mut host| host.finish());
+        assert!(hosts.iter().all(|host| host.status == 0 && host.stderr.is_empty()), "{hosts:?}");
+        assert_no_period_is_repeated(&hosts, ":00:00Z\n");
+    }
 }
 
 #[test]

@@ -11,7 +11,7 @@ use diesel_named_lock::{
     nonblocking::{
         NamedLock,
         fence::{self, FenceError},
-        job::{JobOutcome, SingletonJob},
+        job::{JobError, JobOutcome, SingletonJob},
     },
 };
 use tokio::{sync::watch, task::JoinSet, time::Instant};
@@ -55,6 +55,15 @@ pub enum NotRun {
     Disconnected(Failure),
     /// Any other error. The run ends without another attempt.
     Refused(Failure),
+}
+
+/// The error of a job's run. It keeps the library's error intact, so that the caller can check the variant.
+#[derive(Debug, thiserror::Error)]
+enum RunError {
+    #[error(transparent)]
+    Job(#[from] JobError),
+    #[error(transparent)]
+    Work(#[from] Failure),
 }
 
 /// The state of the wait for the lock, which may span several attempts.
@@ -171,7 +180,7 @@ impl Attempt<'_> {
             let status = self.command_outcome.as_ref().ok_or_else(|| Failure::disconnected(job.name()))?.exit_status();
             has_command_failed = status != exit_status::OK;
             if has_command_failed {
-                Err(Failure { status, text: format!("{EXIT_STATUS_PREFIX}{status}") })
+                Err(RunError::Work(Failure { status, text: format!("{EXIT_STATUS_PREFIX}{status}") }))
             } else {
                 Ok(())
             }
@@ -179,7 +188,15 @@ impl Attempt<'_> {
         let result = match outcome.await {
             Ok(JobOutcome::Ran(())) => Ok(()),
             Err(_) if has_command_failed => Ok(()),
-            Err(failure) => Err(failure),
+            Err(RunError::Work(failure)) => Err(failure),
+            Err(RunError::Job(error)) => {
+                if matches!(error, JobError::OtherKeyRunning { .. })
+                    && let Some(not_run) = job::wait_for_start(&mut conn, &job).await
+                {
+                    return Err(not_run);
+                }
+                Err(error.into())
+            }
             Ok(outcome) => {
                 let text = format!("job `{}` has {outcome}", job.name());
                 let JobOutcome::NotDue { .. } = outcome else { return Err(NotRun::Skipped(text)) };
