@@ -1,6 +1,9 @@
 //! Types that describe a server session: [`ConnectionId`], [`IdleLimit`] and [`SessionInfo`].
 
-use std::{fmt, time::Duration};
+use std::{
+    fmt::{self, Write},
+    time::Duration,
+};
 
 /// The id of a session on its server, as returned by `CONNECTION_ID()` and accepted by `KILL`.
 ///
@@ -186,8 +189,21 @@ impl SessionInfo {
 /// The maximum number of characters of a statement that an error message shows.
 const SHOWN_CHARS: usize = 80;
 
+/// Writes one line that is safe to log, although the statement may contain another user's input. Each run of whitespace
+/// becomes one space, and the remaining control characters are escaped. The fields keep the original text.
 impl fmt::Display for SessionInfo {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut text = String::new();
+        self.describe(&mut text)?;
+        let line = text.split_whitespace().collect::<Vec<_>>().join(" ");
+        line.chars()
+            .try_for_each(|c| if c.is_control() { write!(f, "{}", c.escape_default()) } else { f.write_char(c) })
+    }
+}
+
+impl SessionInfo {
+    /// Writes the description with the server's text unchanged.
+    fn describe(&self, f: &mut impl Write) -> fmt::Result {
         write!(f, "connection {}", self.connection_id)?;
         let Some(user) = &self.user else { return Ok(()) };
         write!(f, " ({user}@{}", self.host.as_deref().unwrap_or("?"))?;
@@ -233,6 +249,18 @@ mod tests {
     fn a_long_statement_is_cut_between_characters() {
         let busy = SessionInfo { statement: Some("é".repeat(200)), ..holder() };
         assert!(busy.to_string().contains(&format!("running `{}…` for 12s", "é".repeat(80))), "{busy}");
+    }
+
+    #[test]
+    fn every_field_is_shown_on_one_line_and_without_control_characters() {
+        let text = Some("a \n\t\u{2028}b\u{1b}\u{9b}".to_owned());
+        let odd =
+            SessionInfo { user: text.clone(), host: text.clone(), database: text.clone(), statement: text, ..holder() };
+        let shown = r"a b\u{1b}\u{9b}";
+        assert_eq!(
+            odd.to_string(),
+            format!("connection 42 ({shown}@{shown}, database {shown}, running `{shown}` for 12s)")
+        );
     }
 
     #[test]

@@ -88,6 +88,25 @@ fn a_timeout_reports_the_holders_current_statement() {
 }
 
 #[test]
+fn a_timeout_shows_the_holders_statement_on_one_line_and_without_control_characters() {
+    const STATEMENT: &str = "SELECT SLEEP(60), 'a\r\nERROR \u{1b}[2J' AS input";
+    let name = unique_name("control");
+    let mut elsewhere = hold_elsewhere(&name);
+    let id = elsewhere.id;
+    let error = thread::scope(|scope| {
+        // The `kill` below ends this `SLEEP` early.
+        scope.spawn(move || drop(sql_query(STATEMENT).execute(&mut elsewhere.conn)));
+        wait_until("the holder to run its statement", || is_in_state(id, "User sleep"));
+        let error = timeout_error_with_details(&name);
+        kill(id);
+        error
+    });
+    assert_eq!(holder_in(&error).statement.as_deref(), Some(STATEMENT));
+    let message = error.to_string();
+    assert!(message.contains(r"running `SELECT SLEEP(60), 'a ERROR \u{1b}[2J' AS input`"), "{message:?}");
+}
+
+#[test]
 fn without_privileges_a_timeout_reports_only_the_holders_id() {
     let (name, user) = (unique_name("unseen"), format!("u{}", std::process::id()));
     let elsewhere = hold_elsewhere(&name);
