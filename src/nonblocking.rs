@@ -80,28 +80,8 @@ pub mod permits {
 
 pub mod leadership {
     //! Leader election on async connections. The items have the same names as in the blocking module
-    //! [`leadership`](crate::leadership), which describes the guarantees and limitations.
-    //!
-    //! ```no_run
-    //! use std::time::Duration;
-    //!
-    //! use diesel_async::{AsyncConnection, AsyncMysqlConnection};
-    //! use diesel_named_lock::nonblocking::leadership::LeaderElection;
-    //!
-    //! # async fn run_due_jobs() {}
-    //! # async fn run() -> Result<(), Box<dyn std::error::Error>> {
-    //! let connect = || AsyncMysqlConnection::establish("mysql://app@127.0.0.1/shop");
-    //! let election = LeaderElection::new("shop:scheduler", connect)?;
-    //! loop {
-    //!     let leadership = election.campaign(Duration::MAX).await?;
-    //!     while leadership.is_leader() {
-    //!         run_due_jobs().await;
-    //!         let _ = tokio::time::timeout(Duration::from_secs(1), leadership.stepped_down()).await;
-    //!     }
-    //!     let _ = leadership.resign().await;
-    //! }
-    //! # }
-    //! ```
+    //! [`leadership`](crate::leadership), which describes the guarantees and limitations. [`LeaderElection`] has an
+    //! example.
     //!
     //! Dropping a [`Leadership`] closes its connection. The server notices within milliseconds, and the next candidate
     //! becomes the leader.

@@ -39,6 +39,39 @@ type Connect<C> = dyn Fn() -> Pin<Box<dyn Future<Output = Result<C, BoxError>> +
 
 /// A candidate in a leader election. This is the async version of
 /// [`LeaderElection`](crate::leadership::LeaderElection).
+///
+/// Run this function on every host, for example with `tokio::spawn`. It campaigns again after each outage, and returns
+/// only if it meets an error that retrying can't fix:
+///
+/// ```no_run
+/// # async fn run_due_jobs() {}
+/// use std::time::Duration;
+///
+/// use diesel_async::{AsyncConnection, AsyncMysqlConnection};
+/// use diesel_named_lock::nonblocking::leadership::{CampaignError, LeaderElection};
+///
+/// pub async fn schedule(url: String) -> Result<(), CampaignError> {
+///     // The closure is called for each new connection, and each of its futures must own a copy of the URL.
+///     let connect = move || {
+///         let url = url.clone();
+///         async move { AsyncMysqlConnection::establish(&url).await }
+///     };
+///     let election = LeaderElection::new("shop:scheduler", connect)?.require_writable();
+///     loop {
+///         let leadership = election.campaign(Duration::MAX).await?;
+///         while leadership.is_leader() {
+///             run_due_jobs().await;
+///             let _ = tokio::time::timeout(Duration::from_secs(1), leadership.stepped_down()).await;
+///         }
+///         if let Err(error) = leadership.resign().await {
+///             eprintln!("no longer the leader: {error}");
+///         }
+///     }
+/// }
+/// ```
+///
+/// If the lock is lost, a call of `run_due_jobs` that is in progress may overlap with the next leader's. [The
+/// guide](crate::docs::leader_election) shows how to reject the writes of a former leader.
 pub struct LeaderElection<C> {
     election: Election,
     connect: Box<Connect<C>>,
@@ -121,8 +154,8 @@ impl<C: AnyOwnedConnection> LeaderElection<C> {
     /// Returns the last error if the timeout expires. If [`is_timeout`](CampaignError::is_timeout) is `true` for that
     /// error, another candidate is the leader. Returns at once if the error is one that retrying can't fix, such as
     /// [`InvalidIdleLimit`](NamedLockError::InvalidIdleLimit).
-    pub async fn campaign(&self, timeout: Duration) -> Result<Leadership<C>, CampaignError> {
-        self.election.campaign(self, timeout).await
+    pub fn campaign(&self, timeout: Duration) -> impl Future<Output = Result<Leadership<C>, CampaignError>> + Send {
+        self.election.campaign(self, timeout)
     }
 
     /// Waits to become the leader, runs `work`, and then resigns. Call this method in a loop to compete again after
@@ -135,17 +168,24 @@ impl<C: AnyOwnedConnection> LeaderElection<C> {
     /// # Errors
     ///
     /// Returns the errors of [`campaign`](Self::campaign). If this method returns an error, `work` has not run.
-    pub async fn lead<T, F>(&self, timeout: Duration, work: F) -> Result<Section<T>, CampaignError>
+    #[expect(clippy::manual_async_fn, reason = "without `Send` in the signature, callers on bb8 can't be spawned")]
+    pub fn lead<T, F>(
+        &self,
+        timeout: Duration,
+        work: F,
+    ) -> impl Future<Output = Result<Section<T>, CampaignError>> + Send
     where
         T: Send,
         for<'r> F: AsyncFnOnce(&'r Leadership<C>) -> T + AsyncWork<&'r Leadership<C>, T, Future: Send> + Send,
     {
-        let start = Instant::now();
-        let leadership = self.campaign(timeout).await?;
-        let (waited, granted) = (start.elapsed(), Instant::now());
-        let value = work(&leadership).await;
-        let error = leadership.resign().await.err();
-        Ok(Section { value, waited, held: granted.elapsed(), error })
+        async move {
+            let start = Instant::now();
+            let leadership = self.campaign(timeout).await?;
+            let (waited, granted) = (start.elapsed(), Instant::now());
+            let value = work(&leadership).await;
+            let error = leadership.resign().await.err();
+            Ok(Section { value, waited, held: granted.elapsed(), error })
+        }
     }
 
     /// Returns the current leader's session, or `None` if there is no leader. The result has only the details that the

@@ -20,6 +20,8 @@ mod out_of_sync;
 mod reentrant_in_transaction;
 mod round_trips;
 mod sections;
+#[cfg(all(feature = "bb8", feature = "migrations"))]
+mod spawned;
 mod statements;
 mod storm;
 mod watched;

@@ -171,8 +171,11 @@ impl<C: AnyOwnedConnection> NamedLockGuard<C> {
     /// # Panics
     ///
     /// Panics if called outside a tokio runtime.
-    pub async fn keep_alive(self, interval: Duration) -> Result<WatchedGuard<Self>, KeepAliveError<Self>> {
-        keep_alive::keep_alive(self, interval).await
+    pub fn keep_alive(
+        self,
+        interval: Duration,
+    ) -> impl Future<Output = Result<WatchedGuard<Self>, KeepAliveError<Self>>> + Send {
+        keep_alive::keep_alive(self, interval)
     }
 
     /// Returns the lock names without duplicates, in the order in which they were acquired.
