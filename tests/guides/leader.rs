@@ -1,15 +1,17 @@
-//! Tests the leader of docs/leader-election.md.
+//! Tests the leader of docs/leader-election.md, and the one in the documentation of the async `LeaderElection`.
 
 use diesel::connection::SimpleConnection;
 use diesel_named_lock::migration::{MIGRATIONS, MigrationExt};
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use testkit::{
     child::{self, Child},
+    clusters::{connect_to, signal, start},
     common::*,
     database::database,
+    nonblocking::until,
 };
 
-use crate::copied::leader::schedule;
+use crate::copied::{async_leader, leader::schedule};
 
 const CHILD_TEST: [&str; 2] = ["--exact", "leader::a_successor_takes_over_if_the_leader_freezes_during_its_update"];
 
@@ -36,4 +38,27 @@ fn a_successor_takes_over_if_the_leader_freezes_during_its_update() {
     row_holder.batch_execute("COMMIT").unwrap();
     let _successor = Child::start(&[&database.url], &CHILD_TEST);
     wait_until("the successor to commit its update", || started(&mut conn) == Some(2));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn spawned_candidates_keep_one_leader_after_its_task_ends_and_after_a_server_restart() {
+    // Use a private server, because the other test uses the same lock name on the shared server.
+    let mut server = start(&[]);
+    let callers = || async_leader::CALLERS.lock().unwrap().clone();
+    let hosts = [(); 3].map(|()| tokio::spawn(async_leader::schedule(server.tcp_url().to_owned())));
+    until("two calls", || callers().len() >= 2).await;
+    let first = callers()[0];
+    assert!(callers().iter().all(|caller| *caller == first));
+
+    hosts.iter().find(|host| host.id() == first).unwrap().abort();
+    until("a successor", || callers().last() != Some(&first)).await;
+
+    signal(&server, Signal::KILL);
+    assert!(server.ends_within(PATIENCE));
+    server.start_again().unwrap();
+    let mut conn = connect_to(&server);
+    wait_until("a new leader", || number(&mut conn, "SELECT IS_FREE_LOCK('shop:scheduler') AS number") == Some(0));
+    let calls = callers().len();
+    until("another call", || callers().len() > calls).await;
+    assert!(hosts.iter().all(|host| host.id() == first || !host.is_finished()));
 }

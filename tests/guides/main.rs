@@ -9,3 +9,4 @@ mod nonblocking;
 mod sections;
 mod service;
 mod sql_and_grants;
+mod web_service;

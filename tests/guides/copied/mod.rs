@@ -1,6 +1,18 @@
 //! Exact copies of the code examples ("recipes") in the guides, so that the tests can call them.
 
 pub mod async_helper;
+pub mod async_leader {
+    use std::sync::Mutex;
+
+    /// The task of each call of `run_due_jobs`.
+    pub static CALLERS: Mutex<Vec<tokio::task::Id>> = Mutex::new(Vec::new());
+
+    async fn run_due_jobs() {
+        CALLERS.lock().unwrap().push(tokio::task::id());
+    }
+
+    include!("async_leader.rs");
+}
 pub mod bounded_run;
 pub mod email;
 pub mod error_type;
@@ -67,12 +79,14 @@ pub mod test_transaction;
 pub mod timer;
 pub mod two_schedules;
 pub mod waiting_switch;
+pub mod web_service;
 
 #[test]
 fn each_copied_recipe_appears_verbatim_in_its_guide() {
     let read = |path: &str| std::fs::read_to_string(path).unwrap();
     for (recipe, page) in [
         ("async_helper", "docs/async.md"),
+        ("async_leader", "src/leadership/nonblocking.rs"),
         ("bounded_run", "docs/jobs.md"),
         ("email", "docs/names.md"),
         ("error_type", "docs/errors.md"),
@@ -91,8 +105,11 @@ fn each_copied_recipe_appears_verbatim_in_its_guide() {
         ("timer", "docs/jobs.md"),
         ("two_schedules", "docs/jobs.md"),
         ("waiting_switch", "docs/jobs.md"),
+        ("web_service", "README.md"),
     ] {
         let text = read(page).replace("//! ", "").replace("//!", "").replace("    /// ", "");
+        // In the documentation of a top-level item, the comment markers are not indented.
+        let text = if page.ends_with(".rs") { text.replace("\n/// ", "\n").replace("\n///", "\n") } else { text };
         assert!(text.contains(&read(&format!("tests/guides/copied/{recipe}.rs"))), "{recipe} is not in {page}");
     }
 }
