@@ -55,6 +55,20 @@ async fn a_job_runs_once_despite_stalls_during_and_after_its_closure() {
     assert!(matches!(job.run(&mut conn, async |_| Ok::<_, JobError>(())).await, Ok(JobOutcome::NotDue { .. })));
 }
 
+/// TCP resends lost packets at doubling intervals, so the connection stalls for longer than the outage lasts.
+#[tokio::test]
+async fn a_job_survives_the_loss_of_all_packets_for_nearly_a_third_of_its_idle_limit() {
+    let (proxy, mut conn) = connection().await;
+    let job = SingletonJob::new(unique_name("packet_loss")).unwrap().idle_limit(IDLE_LIMIT);
+    let outcome = job.run_kept_alive(&mut conn, async |watch, _| {
+        let proxy = proxy.clone();
+        tokio::task::spawn_blocking(move || proxy.lose_packets_for(IDLE_LIMIT / 3 - SECOND)).await.unwrap();
+        assert!(watch.silent_for() > 15 * SECOND, "the pings got through");
+        Ok::<_, JobError>(watch.is_lost())
+    });
+    assert_eq!(outcome.await.unwrap(), JobOutcome::Ran(false));
+}
+
 #[tokio::test]
 async fn a_guard_survives_stalls_during_keep_alive_and_release() {
     let (proxy, conn) = connection().await;
