@@ -178,8 +178,8 @@ pub enum JobError {
     /// instead.
     ///
     /// The holder may be about to start this same key, because a run records its start just after it has acquired the
-    /// lock. So with a zero `wait_for_lock`, hosts that call in the same instant can get this error. To avoid that,
-    /// wait for a few seconds, or use `lock_per_key`.
+    /// lock. So with a zero `wait_for_lock` and without `lock_per_key`, hosts that call in the same instant can get
+    /// this error. To avoid that, let them wait for a few seconds.
     #[error(
         "job `{job}` has not run for key {:?}: another run holds its lock{}; try again, wait longer, or use a lock per key \
          on all machines",

@@ -46,7 +46,8 @@ pub struct JobOptions {
     #[arg(long, value_name = "TIME", value_parser = duration, requires = "once_per", conflicts_with = "once_for")]
     offset: Option<Duration>,
 
-    /// Skip the command if it has already succeeded for this key, such as a version or a date
+    /// Skip the command if it has already succeeded for this key, such as a version or a date. If the lock is busy, the
+    /// call may take 2 seconds longer than -n or -w allows, in case the holder is just starting the same key
     #[arg(long, value_name = "KEY", group = "job")]
     pub once_for: Option<String>,
 
