@@ -11,11 +11,10 @@
 //!
 //! use diesel::prelude::*;
 //! use diesel_named_lock::NamedLockExt;
+//! # fn rebuild_totals(_: &mut MysqlConnection) -> QueryResult<()> { todo!() }
 //!
-//! fn restock(conn: &mut MysqlConnection) -> QueryResult<usize> {
-//!     conn.with_named_lock("shop:stock", Duration::from_secs(10), |conn| {
-//!         diesel::sql_query("UPDATE stock SET amount = 10").execute(conn)
-//!     })
+//! fn refresh(conn: &mut MysqlConnection) -> QueryResult<()> {
+//!     conn.with_named_lock("shop:totals", Duration::from_secs(10), |conn| rebuild_totals(conn))
 //! }
 //! ```
 //!
@@ -73,8 +72,9 @@
 //!     SingletonJob::new("shop:clean-up")?
 //!         .per_database()
 //!         .once_per(Duration::from_secs(24 * 60 * 60))
-//!         .run(conn, |conn| diesel::sql_query("DELETE FROM carts").execute(conn))
+//!         .run(conn, archive_old_carts)
 //! }
+//! # fn archive_old_carts(_: &mut impl NamedLockConnection) -> QueryResult<usize> { todo!() }
 //! ```
 //!
 //! Call `tick` with a pooled connection, as in `tick(&mut pool.get()?)`. Don't change the parameter's type to

@@ -7,17 +7,13 @@
 //! ```no_run
 //! use std::time::Duration;
 //!
-//! use diesel_async::{AsyncConnection, AsyncMysqlConnection, RunQueryDsl};
-//! use diesel_named_lock::{NamedLockError, nonblocking::NamedLockExt};
+//! use diesel_async::{AsyncConnection, AsyncMysqlConnection};
+//! use diesel_named_lock::nonblocking::NamedLockExt;
+//! # async fn rebuild_index(_: &mut AsyncMysqlConnection) -> diesel::QueryResult<()> { todo!() }
 //!
 //! # async fn run() -> Result<(), Box<dyn std::error::Error>> {
 //! let mut conn = AsyncMysqlConnection::establish("mysql://app@127.0.0.1/shop").await?;
-//! conn.with_named_lock("search-index", Duration::from_secs(5), async |conn| {
-//!     diesel::sql_query("DELETE FROM search_index").execute(conn).await?;
-//!     diesel::sql_query("INSERT INTO search_index SELECT id, title FROM articles").execute(conn).await?;
-//!     Ok::<_, NamedLockError>(())
-//! })
-//! .await?;
+//! conn.with_named_lock("search-index", Duration::from_secs(5), async |conn| rebuild_index(conn).await).await?;
 //! # Ok(())
 //! # }
 //! ```

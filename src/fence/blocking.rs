@@ -74,12 +74,12 @@ pub fn next_token<C: AnyConnection>(
 /// # use diesel::{MysqlConnection, prelude::*};
 /// # use diesel_named_lock::fence::FencingToken;
 /// use diesel_named_lock::fence::{self, FenceError};
+/// # fn store_report(_: &mut MysqlConnection) -> Result<(), FenceError> { todo!() }
 ///
 /// fn write(other: &mut MysqlConnection, token: FencingToken) -> Result<(), FenceError> {
 ///     other.transaction(|other| {
 ///         fence::check(other, "nightly-report", token)?;
-///         diesel::sql_query("INSERT INTO reports VALUES (CURRENT_DATE, 17)").execute(other)?;
-///         Ok(())
+///         store_report(other)
 ///     })
 /// }
 /// ```

@@ -68,16 +68,15 @@ pub fn next_token<C: AnyConnection>(
 /// If the future is dropped before it completes, the connection is marked as broken.
 ///
 /// ```no_run
-/// use diesel::sql_query;
-/// use diesel_async::{AsyncConnection, AsyncMysqlConnection, RunQueryDsl};
+/// use diesel_async::{AsyncConnection, AsyncMysqlConnection};
 /// use diesel_named_lock::nonblocking::fence::{self, FenceError, FencingToken};
+/// # async fn store_report(_: &mut AsyncMysqlConnection) -> Result<(), FenceError> { todo!() }
 ///
 /// async fn write(other: &mut AsyncMysqlConnection, token: FencingToken) -> Result<(), FenceError> {
 ///     other
 ///         .transaction(async |other| {
 ///             fence::check(other, "nightly-report", token).await?;
-///             sql_query("INSERT INTO reports VALUES (CURRENT_DATE, 17)").execute(other).await?;
-///             Ok(())
+///             store_report(other).await
 ///         })
 ///         .await
 /// }

@@ -67,12 +67,10 @@ impl SingletonJob {
     /// ```no_run
     /// # use diesel::{MysqlConnection, prelude::*};
     /// # use diesel_named_lock::job::{JobError, JobOutcome, SingletonJob};
+    /// # fn write_missing_invoices(_: &mut MysqlConnection, _: &str) -> Result<usize, JobError> { todo!() }
     /// # fn invoices(conn: &mut MysqlConnection, today: &str) -> Result<(), JobError> {
     /// let job = SingletonJob::new("shop:daily-invoices")?.once_for(today).lock_per_key();
-    /// let outcome = job.run(conn, |conn| {
-    ///     let rows = diesel::sql_query("INSERT INTO invoices SELECT * FROM orders").execute(conn)?;
-    ///     Ok::<_, JobError>(rows)
-    /// })?;
+    /// let outcome = job.run(conn, |conn| write_missing_invoices(conn, today))?;
     /// match outcome {
     ///     JobOutcome::Ran(rows) => println!("{rows} invoices"),
     ///     JobOutcome::Busy(holder) => println!("being done: {holder:?}"),
@@ -121,12 +119,9 @@ impl SingletonJob {
     /// ```no_run
     /// # use diesel::{MysqlConnection, prelude::*};
     /// # use diesel_named_lock::job::{JobOutcome, SingletonJob};
+    /// # fn clean_up(_: &mut Shop) -> QueryResult<usize> { todo!() }
     /// struct Shop {
     ///     conn: MysqlConnection,
-    /// }
-    ///
-    /// fn clean_up(shop: &mut Shop) -> QueryResult<usize> {
-    ///     diesel::sql_query("DELETE FROM old_carts").execute(&mut shop.conn)
     /// }
     ///
     /// fn tick(job: &SingletonJob, shop: &mut Shop) -> QueryResult<JobOutcome<usize>> {

@@ -31,11 +31,10 @@ pub(super) const MAX_KEY_BYTES: usize = 255;
 /// ```no_run
 /// use diesel::prelude::*;
 /// use diesel_named_lock::{NamedLockConnection, job::{JobError, JobOutcome, SingletonJob}};
+/// # fn archive_old_carts(_: &mut impl NamedLockConnection) -> QueryResult<usize> { todo!() }
 ///
 /// fn clean_up(conn: &mut impl NamedLockConnection) -> QueryResult<JobOutcome<usize>> {
-///     SingletonJob::new("shop:clean-up")?
-///         .once_for("2026-11-24")
-///         .run(conn, |conn| diesel::sql_query("DELETE FROM carts WHERE abandoned").execute(conn))
+///     SingletonJob::new("shop:clean-up")?.once_for("2026-11-24").run(conn, archive_old_carts)
 /// }
 ///
 /// fn needs_the_migration(error: diesel::result::Error) -> bool {

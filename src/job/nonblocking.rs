@@ -40,21 +40,16 @@ use crate::{
 /// ```no_run
 /// use std::{sync::LazyLock, time::Duration};
 ///
-/// use diesel_async::{AsyncMysqlConnection, RunQueryDsl};
+/// use diesel_async::AsyncMysqlConnection;
 /// use diesel_named_lock::nonblocking::job::{JobError, JobOutcome, SingletonJob};
+/// # async fn rebuild_report(_: &mut AsyncMysqlConnection) -> Result<(), JobError> { todo!() }
 ///
 /// static NIGHTLY: LazyLock<SingletonJob> = LazyLock::new(|| {
 ///     SingletonJob::new("shop:nightly-report").expect("a valid name").once_per(Duration::from_secs(24 * 3600))
 /// });
 ///
 /// async fn nightly(conn: &mut AsyncMysqlConnection) -> Result<(), JobError> {
-///     let outcome = NIGHTLY
-///         .run(conn, async |conn| {
-///             diesel::sql_query("INSERT INTO report SELECT * FROM sales").execute(conn).await?;
-///             Ok::<_, JobError>(())
-///         })
-///         .await?;
-///     match outcome {
+///     match NIGHTLY.run(conn, rebuild_report).await? {
 ///         JobOutcome::Ran(()) => println!("done"),
 ///         JobOutcome::Busy(_) | JobOutcome::NotDue { .. } => {}
 ///     }

@@ -28,19 +28,15 @@ use crate::{error::NamedLockError, lock::NamedLock, name::LockName};
 /// ```no_run
 /// use std::{sync::LazyLock, time::Duration};
 ///
-/// use diesel::prelude::*;
 /// use diesel_named_lock::{NamedLockConnection, job::{JobError, JobOutcome, SingletonJob}};
+/// # fn rebuild_report(_: &mut impl NamedLockConnection) -> Result<(), JobError> { todo!() }
 ///
 /// static NIGHTLY: LazyLock<SingletonJob> = LazyLock::new(|| {
 ///     SingletonJob::new("shop:nightly-report").expect("a valid name").once_per(Duration::from_secs(24 * 3600))
 /// });
 ///
 /// fn nightly(conn: &mut impl NamedLockConnection) -> Result<(), JobError> {
-///     let outcome = NIGHTLY.run(conn, |conn| {
-///         diesel::sql_query("INSERT INTO report SELECT * FROM sales").execute(conn)?;
-///         Ok::<_, JobError>(())
-///     })?;
-///     match outcome {
+///     match NIGHTLY.run(conn, rebuild_report)? {
 ///         JobOutcome::Ran(()) => println!("done"),
 ///         JobOutcome::Busy(_) | JobOutcome::NotDue { .. } => {}
 ///     }

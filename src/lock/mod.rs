@@ -42,14 +42,12 @@ use crate::{
 ///
 /// use diesel::{MysqlConnection, prelude::*};
 /// use diesel_named_lock::{NamedLock, NamedLockError};
+/// # fn order_missing_items(_: &mut MysqlConnection) -> Result<(), NamedLockError> { todo!() }
 ///
 /// static STOCK: NamedLock = NamedLock::from_static("shop:stock").timeout(Duration::from_secs(5));
 ///
 /// fn restock(conn: &mut MysqlConnection) -> Result<(), NamedLockError> {
-///     STOCK.run(conn, |conn| {
-///         diesel::sql_query("UPDATE stock SET amount = amount + 1").execute(conn)?;
-///         Ok(())
-///     })
+///     STOCK.run(conn, |conn| order_missing_items(conn))
 /// }
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -122,12 +120,9 @@ impl NamedLock {
     /// ```no_run
     /// # use diesel::{MysqlConnection, prelude::*};
     /// # use diesel_named_lock::{NamedLock, NamedLockError};
+    /// # fn merge_accounts(_: &mut MysqlConnection, _: u32, _: u32) -> Result<(), NamedLockError> { todo!() }
     /// # fn transfer(conn: &mut MysqlConnection) -> Result<(), NamedLockError> {
-    /// NamedLock::all_of(["account:7", "account:4"])?.run_transaction(conn, |conn| {
-    ///     diesel::sql_query("UPDATE account SET cents = cents - 100 WHERE id = 7").execute(conn)?;
-    ///     diesel::sql_query("UPDATE account SET cents = cents + 100 WHERE id = 4").execute(conn)?;
-    ///     Ok(())
-    /// })
+    /// NamedLock::all_of(["account:7", "account:4"])?.run_transaction(conn, |conn| merge_accounts(conn, 7, 4))
     /// # }
     /// ```
     ///

@@ -177,10 +177,11 @@ type Turn = line::Turn<LockName, Infallible>;
 /// for a lock without using any connections. For each lock, at most one of those threads contacts the nodes at a time.
 ///
 /// ```no_run
-/// use diesel::{MysqlConnection, prelude::*, r2d2::{ConnectionManager, Pool}, sql_query};
+/// use diesel::{MysqlConnection, prelude::*, r2d2::{ConnectionManager, Pool}};
 /// use diesel_named_lock::{NamedLock, quorum::{Quorum, QuorumError}};
+/// # fn rebuild_totals(_: &mut MysqlConnection) -> QueryResult<()> { todo!() }
 ///
-/// static BILLING: NamedLock = NamedLock::from_static("billing");
+/// static TOTALS: NamedLock = NamedLock::from_static("shop:totals");
 ///
 /// fn main() -> Result<(), Box<dyn std::error::Error>> {
 ///     // Not `Pool::new`, which waits until the server responds. No idle connections, which r2d2 would try to make again and again.
@@ -193,8 +194,8 @@ type Turn = line::Turn<LockName, Infallible>;
 ///         .node("db-3", pool("mysql://app@10.0.0.3/shop"))
 ///         .build()?;
 ///
-///     quorum.run(&BILLING, |conn| {
-///         sql_query("INSERT INTO bill SELECT * FROM unbilled").execute(conn)?;
+///     quorum.run(&TOTALS, |conn| {
+///         rebuild_totals(conn)?;
 ///         Ok::<_, QuorumError>(())
 ///     })?;
 ///     Ok(())

@@ -27,18 +27,15 @@ use crate::{
 /// ```no_run
 /// use std::time::Duration;
 ///
-/// use diesel::{prelude::*, r2d2::{ConnectionManager, Pool}, sql_query};
-/// use diesel_named_lock::{NamedLockError, NamedLockExt};
+/// use diesel::{prelude::*, r2d2::{ConnectionManager, Pool}};
+/// use diesel_named_lock::NamedLockExt;
+/// # fn rebuild_totals(_: &mut MysqlConnection) -> QueryResult<()> { todo!() }
 ///
 /// type DbPool = Pool<ConnectionManager<MysqlConnection>>;
 ///
-/// fn rebuild(pool: &DbPool) -> Result<(), Box<dyn std::error::Error>> {
+/// fn refresh(pool: &DbPool) -> Result<(), Box<dyn std::error::Error>> {
 ///     let mut conn = pool.get()?;
-///     conn.with_named_lock("titles", Duration::from_secs(5), |conn| {
-///         sql_query("DELETE FROM titles").execute(conn)?;
-///         sql_query("INSERT INTO titles SELECT title FROM books").execute(conn)?;
-///         Ok::<_, NamedLockError>(())
-///     })?;
+///     conn.with_named_lock("shop:totals", Duration::from_secs(5), |conn| rebuild_totals(conn))?;
 ///     Ok(())
 /// }
 /// ```
@@ -59,11 +56,16 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     /// # use std::time::Duration;
     /// # use diesel::{MysqlConnection, prelude::*};
     /// # use diesel_named_lock::NamedLockExt;
-    /// // With Diesel's own error type, which carries this crate's errors inside.
-    /// fn next_number(conn: &mut MysqlConnection) -> QueryResult<()> {
+    /// diesel::table! { invoices (number) { number -> BigInt, customer -> BigInt } }
+    ///
+    /// // Without the lock, two callers could read the same maximum. Diesel's error type can carry this crate's errors.
+    /// fn create_invoice(conn: &mut MysqlConnection, customer: i64) -> QueryResult<i64> {
     ///     conn.with_named_lock("shop:invoice-number", Duration::from_secs(5), |conn| {
-    ///         diesel::sql_query("UPDATE numbers SET invoice = invoice + 1").execute(conn)?;
-    ///         Ok(())
+    ///         let last: Option<i64> = invoices::table.select(diesel::dsl::max(invoices::number)).first(conn)?;
+    ///         let number = last.unwrap_or(0) + 1;
+    ///         let invoice = (invoices::number.eq(number), invoices::customer.eq(customer));
+    ///         diesel::insert_into(invoices::table).values(invoice).execute(conn)?;
+    ///         Ok(number)
     ///     })
     /// }
     /// ```
@@ -123,11 +125,12 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     /// # use std::time::Duration;
     /// # use diesel::{MysqlConnection, prelude::*};
     /// # use diesel_named_lock::{NamedLockError, NamedLockExt};
+    /// # fn check_stock(_: &mut MysqlConnection) -> Result<(), NamedLockError> { todo!() }
+    /// # fn record_sale(_: &mut MysqlConnection) -> Result<(), NamedLockError> { todo!() }
     /// # fn sell(conn: &mut MysqlConnection) -> Result<(), NamedLockError> {
     /// conn.with_named_lock_transaction("shop:stock", Duration::from_secs(5), |conn| {
-    ///     diesel::sql_query("UPDATE stock SET amount = amount - 1").execute(conn)?;
-    ///     diesel::sql_query("INSERT INTO sales VALUES (1)").execute(conn)?;
-    ///     Ok(())
+    ///     check_stock(conn)?;
+    ///     record_sale(conn)
     /// })
     /// # }
     /// ```
@@ -176,13 +179,16 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     /// # use std::time::Duration;
     /// # use diesel::{MysqlConnection, prelude::*};
     /// # use diesel_named_lock::{NamedLockError, NamedLockExt};
+    /// # fn store_pages(_: &mut MysqlConnection, _: &[String]) -> Result<(), NamedLockError> { todo!() }
     /// # fn render(page: u32) -> String { String::new() }
     /// # fn rebuild(conn: &mut MysqlConnection) -> Result<(), NamedLockError> {
     /// conn.with_named_lock("site", Duration::from_secs(5), |conn| {
     ///     let pages: Vec<String> = conn.keep_alive_while(Duration::from_secs(60), |watch| {
     ///         (0..100_000).take_while(|_| !watch.is_lost()).map(render).collect()
     ///     });
-    ///     diesel::sql_query("UPDATE site SET fresh = 1").execute(conn)?;
+    ///     if conn.still_holds("site")? {
+    ///         store_pages(conn, &pages)?;
+    ///     }
     ///     Ok(())
     /// })
     /// # }

@@ -62,11 +62,12 @@ impl NamedLock {
     /// ```no_run
     /// use diesel::{MysqlConnection, prelude::*, r2d2::{ConnectionManager, Pool}};
     /// use diesel_named_lock::NamedLock;
+    /// # fn import_orders(_: &mut MysqlConnection) -> QueryResult<()> { todo!() }
     ///
     /// fn import(pool: &Pool<ConnectionManager<MysqlConnection>>) -> Result<(), Box<dyn std::error::Error>> {
     ///     let lock = NamedLock::new("import")?;
     ///     let mut guard = lock.acquire(pool.get()?)?;
-    ///     diesel::sql_query("UPDATE imports SET running = 1").execute(&mut *guard)?;
+    ///     import_orders(&mut *guard)?;
     ///     let conn = guard.release()?;
     ///     drop(conn); // Returns to the pool.
     ///     Ok(())

@@ -61,11 +61,9 @@ impl NamedLock {
     /// ```no_run
     /// # use diesel::{MysqlConnection, prelude::*};
     /// # use diesel_named_lock::{NamedLock, NamedLockError};
+    /// # fn rebuild_index(_: &mut MysqlConnection) -> Result<usize, NamedLockError> { todo!() }
     /// # fn reindex(conn: &mut MysqlConnection) -> Result<usize, NamedLockError> {
-    /// let rows = NamedLock::new("search-index")?.run(conn, |conn| {
-    ///     let rows = diesel::sql_query("UPDATE search_index SET fresh = 1").execute(conn)?;
-    ///     Ok::<_, NamedLockError>(rows)
-    /// })?;
+    /// let rows = NamedLock::new("search-index")?.run(conn, |conn| rebuild_index(conn))?;
     /// # Ok(rows)
     /// # }
     /// ```
@@ -96,12 +94,9 @@ impl NamedLock {
     /// ```no_run
     /// # use diesel::prelude::*;
     /// # use diesel_named_lock::NamedLock;
+    /// # fn restock(_: &mut Shop) -> QueryResult<usize> { todo!() }
     /// struct Shop {
     ///     conn: MysqlConnection,
-    /// }
-    ///
-    /// fn restock(shop: &mut Shop) -> QueryResult<usize> {
-    ///     diesel::sql_query("UPDATE stock SET amount = 10").execute(&mut shop.conn)
     /// }
     ///
     /// fn restock_locked(shop: &mut Shop) -> QueryResult<usize> {
@@ -167,11 +162,12 @@ impl NamedLock {
     /// ```no_run
     /// # use diesel::{MysqlConnection, prelude::*};
     /// # use diesel_named_lock::{NamedLock, NamedLockError};
+    /// # fn check_stock(_: &mut MysqlConnection) -> Result<(), NamedLockError> { todo!() }
+    /// # fn record_sale(_: &mut MysqlConnection) -> Result<(), NamedLockError> { todo!() }
     /// # fn sell(conn: &mut MysqlConnection) -> Result<(), NamedLockError> {
     /// NamedLock::new("shop:stock")?.run_transaction(conn, |conn| {
-    ///     diesel::sql_query("UPDATE stock SET amount = amount - 1").execute(conn)?;
-    ///     diesel::sql_query("INSERT INTO sales VALUES (1)").execute(conn)?;
-    ///     Ok(())
+    ///     check_stock(conn)?;
+    ///     record_sale(conn)
     /// })
     /// # }
     /// ```
@@ -217,10 +213,11 @@ impl NamedLock {
     /// ```no_run
     /// # use diesel::prelude::*;
     /// # use diesel_named_lock::NamedLock;
+    /// # fn sell_if_in_stock(_: &mut MysqlConnection) -> QueryResult<usize> { todo!() }
     /// static STOCK: NamedLock = NamedLock::from_static("shop:stock").prepared_transaction();
     ///
     /// fn sell(conn: &mut MysqlConnection) -> QueryResult<usize> {
-    ///     STOCK.run_transaction(conn, |conn| diesel::sql_query("UPDATE stock SET count = count - 1").execute(conn))
+    ///     STOCK.run_transaction(conn, |conn| sell_if_in_stock(conn))
     /// }
     /// ```
     pub const fn prepared_transaction(mut self) -> Self {

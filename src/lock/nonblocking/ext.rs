@@ -41,15 +41,20 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     /// `name` is a `&str`, `String`, [`LockName`] or `&LockName`.
     ///
     /// ```no_run
-    /// # use std::time::{Duration, Instant};
-    /// # use diesel::QueryResult;
+    /// # use std::time::Duration;
+    /// # use diesel::prelude::*;
     /// # use diesel_async::{AsyncMysqlConnection, RunQueryDsl};
     /// # use diesel_named_lock::nonblocking::NamedLockExt;
-    /// // With Diesel's own error type, which carries this crate's errors inside.
-    /// async fn next_number(conn: &mut AsyncMysqlConnection) -> QueryResult<()> {
+    /// diesel::table! { invoices (number) { number -> BigInt, customer -> BigInt } }
+    ///
+    /// // Without the lock, two callers could read the same maximum. Diesel's error type can carry this crate's errors.
+    /// async fn create_invoice(conn: &mut AsyncMysqlConnection, customer: i64) -> QueryResult<i64> {
     ///     conn.with_named_lock("shop:invoice-number", Duration::from_secs(5), async |conn| {
-    ///         diesel::sql_query("UPDATE numbers SET invoice = invoice + 1").execute(conn).await?;
-    ///         Ok(())
+    ///         let last: Option<i64> = invoices::table.select(diesel::dsl::max(invoices::number)).first(conn).await?;
+    ///         let number = last.unwrap_or(0) + 1;
+    ///         let invoice = (invoices::number.eq(number), invoices::customer.eq(customer));
+    ///         diesel::insert_into(invoices::table).values(invoice).execute(conn).await?;
+    ///         Ok(number)
     ///     })
     ///     .await
     /// }

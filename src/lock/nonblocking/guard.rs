@@ -60,13 +60,14 @@ impl NamedLock {
     /// which ends the section for you when the closure returns.
     ///
     /// ```no_run
-    /// use diesel_async::{AsyncConnection, AsyncMysqlConnection, RunQueryDsl};
+    /// use diesel_async::{AsyncConnection, AsyncMysqlConnection};
     /// use diesel_named_lock::nonblocking::NamedLock;
+    /// # async fn import_orders(_: &mut AsyncMysqlConnection) -> diesel::QueryResult<()> { todo!() }
     ///
     /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
     /// let conn = AsyncMysqlConnection::establish("mysql://app@127.0.0.1/shop").await?;
     /// let mut guard = NamedLock::new("import")?.acquire(conn).await?;
-    /// diesel::sql_query("UPDATE imports SET running = 1").execute(&mut *guard).await?;
+    /// import_orders(&mut *guard).await?;
     /// let conn = guard.release().await?;
     /// # Ok(())
     /// # }

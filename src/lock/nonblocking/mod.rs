@@ -45,18 +45,14 @@ use crate::{
 /// ```no_run
 /// use std::time::Duration;
 ///
-/// use diesel_async::{AsyncMysqlConnection, RunQueryDsl};
+/// use diesel_async::AsyncMysqlConnection;
 /// use diesel_named_lock::{NamedLockError, nonblocking::NamedLock};
+/// # async fn order_missing_items(_: &mut AsyncMysqlConnection) -> Result<(), NamedLockError> { todo!() }
 ///
 /// static STOCK: NamedLock = NamedLock::from_static("shop:stock").timeout(Duration::from_secs(5));
 ///
 /// async fn restock(conn: &mut AsyncMysqlConnection) -> Result<(), NamedLockError> {
-///     STOCK
-///         .run(conn, async |conn| {
-///             diesel::sql_query("UPDATE stock SET amount = amount + 1").execute(conn).await?;
-///             Ok(())
-///         })
-///         .await
+///     STOCK.run(conn, async |conn| order_missing_items(conn).await).await
 /// }
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -178,14 +174,11 @@ impl NamedLock {
     ///
     /// ```no_run
     /// # use diesel::QueryResult;
-    /// # use diesel_async::{AsyncMysqlConnection, RunQueryDsl};
+    /// # use diesel_async::AsyncMysqlConnection;
     /// # use diesel_named_lock::nonblocking::NamedLock;
+    /// # async fn restock(_: &mut Shop) -> QueryResult<usize> { todo!() }
     /// struct Shop {
     ///     conn: AsyncMysqlConnection,
-    /// }
-    ///
-    /// async fn restock(shop: &mut Shop) -> QueryResult<usize> {
-    ///     diesel::sql_query("UPDATE stock SET amount = 10").execute(&mut shop.conn).await
     /// }
     ///
     /// async fn restock_locked(shop: &mut Shop) -> QueryResult<usize> {

@@ -61,9 +61,10 @@ where
     /// ```no_run
     /// # use diesel::{MysqlConnection, prelude::*, r2d2::ConnectionManager};
     /// # use diesel_named_lock::{NamedLock, NamedLockError, pool::NamedLockPool};
+    /// # fn import_orders(_: &mut MysqlConnection) -> QueryResult<()> { todo!() }
     /// # fn import(locks: &NamedLockPool<ConnectionManager<MysqlConnection>>) -> Result<(), NamedLockError> {
     /// let mut guard = locks.acquire(&NamedLock::new("import")?)?;
-    /// diesel::sql_query("UPDATE imports SET running = 1").execute(&mut *guard)?;
+    /// import_orders(&mut *guard)?;
     /// guard.release()
     /// # }
     /// ```

@@ -46,18 +46,14 @@ use crate::{
 /// ```no_run
 /// use std::time::Duration;
 ///
-/// use diesel_async::{AsyncMysqlConnection, RunQueryDsl, pooled_connection::{AsyncDieselConnectionManager, deadpool::Pool}};
-/// use diesel_named_lock::{NamedLockError, nonblocking::pool::NamedLockPool};
+/// use diesel_async::{AsyncMysqlConnection, pooled_connection::{AsyncDieselConnectionManager, deadpool::Pool}};
+/// use diesel_named_lock::nonblocking::pool::NamedLockPool;
+/// # async fn rebuild_totals(_: &mut AsyncMysqlConnection) -> diesel::QueryResult<()> { todo!() }
 ///
 /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
 /// let manager = AsyncDieselConnectionManager::<AsyncMysqlConnection>::new("mysql://app@127.0.0.1/shop");
 /// let locks = NamedLockPool::new(Pool::builder(manager).build()?);
-/// locks
-///     .with_named_lock("shop:stock", Duration::from_secs(5), async |conn| {
-///         diesel::sql_query("UPDATE stock SET amount = amount - 1").execute(conn).await?;
-///         Ok::<_, NamedLockError>(())
-///     })
-///     .await?;
+/// locks.with_named_lock("shop:totals", Duration::from_secs(5), async |conn| rebuild_totals(conn).await).await?;
 /// # Ok(())
 /// # }
 /// ```

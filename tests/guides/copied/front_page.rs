@@ -8,5 +8,5 @@ pub fn tick(conn: &mut impl NamedLockConnection) -> QueryResult<JobOutcome<usize
     SingletonJob::new("shop:clean-up")?
         .per_database()
         .once_per(Duration::from_secs(24 * 60 * 60))
-        .run(conn, |conn| diesel::sql_query("DELETE FROM carts").execute(conn))
+        .run(conn, archive_old_carts)
 }

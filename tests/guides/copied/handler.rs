@@ -1,8 +1,7 @@
 use std::time::Duration;
 
 use axum::{extract::State, http::StatusCode};
-use diesel::sql_query;
-use diesel_async::{AsyncMysqlConnection, RunQueryDsl, pooled_connection::bb8::Pool};
+use diesel_async::{AsyncMysqlConnection, pooled_connection::bb8::Pool};
 use diesel_named_lock::{NamedLockError, nonblocking::pool::NamedLockPool};
 
 // Created once, with `NamedLockPool::new(pool)`.
@@ -10,11 +9,11 @@ type Locks = NamedLockPool<Pool<AsyncMysqlConnection>>;
 
 pub async fn sell(State(locks): State<Locks>) -> StatusCode {
     let sold = locks.with_named_lock_transaction("shop:stock", Duration::from_secs(2), async |conn| {
-        sql_query("UPDATE stock SET amount = amount - 1").execute(conn).await?;
-        Ok::<_, NamedLockError>(())
+        sell_if_in_stock(conn).await
     });
-    let Err(error) = sold.await else { return StatusCode::OK };
-    // Never send the error to the client: it may quote the holder's account and SQL, with another customer's data.
-    log::error!("could not sell: {error}");
-    if error.is_transient() { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::INTERNAL_SERVER_ERROR }
+    sold.await.unwrap_or_else(|error| {
+        // Never send the error to the client: it may quote the holder's account and SQL, with another customer's data.
+        log::error!("could not sell: {error}");
+        if error.is_transient() { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::INTERNAL_SERVER_ERROR }
+    })
 }

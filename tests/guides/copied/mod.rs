@@ -16,8 +16,23 @@ pub mod async_leader {
 pub mod bounded_run;
 pub mod email;
 pub mod error_type;
-pub mod front_page;
-pub mod handler;
+pub mod front_page {
+    fn archive_old_carts(conn: &mut impl NamedLockConnection) -> QueryResult<usize> {
+        diesel::sql_query("DELETE FROM carts").execute(conn)
+    }
+
+    include!("front_page.rs");
+}
+pub mod handler {
+    use diesel_async::RunQueryDsl;
+
+    async fn sell_if_in_stock(conn: &mut AsyncMysqlConnection) -> Result<StatusCode, NamedLockError> {
+        let sold = diesel::sql_query("UPDATE stock SET amount = amount - 1 WHERE amount > 0").execute(conn).await?;
+        Ok(if sold > 0 { StatusCode::OK } else { StatusCode::CONFLICT })
+    }
+
+    include!("handler.rs");
+}
 pub mod leader {
     use std::time::Duration;
 
@@ -33,7 +48,13 @@ pub mod leader {
 
     include!("leader.rs");
 }
-pub mod name_from_read;
+pub mod name_from_read {
+    fn pay_from_balance(conn: &mut MysqlConnection, order: i32) -> QueryResult<()> {
+        diesel::sql_query(format!("UPDATE orders SET paid = TRUE WHERE id = {order}")).execute(conn).map(drop)
+    }
+
+    include!("name_from_read.rs");
+}
 pub mod nightly;
 pub mod payment;
 pub mod rebuild {
@@ -74,12 +95,45 @@ pub mod service {
     // `service.rs` is only a part of its recipe. The rest is a `main` that never returns, which a test can't call.
     include!("service.rs");
 }
+pub mod startup {
+    fn clean_up(conn: &mut impl NamedLockConnection) -> QueryResult<()> {
+        diesel::sql_query("INSERT INTO clean_ups VALUES (1)").execute(conn).map(drop)
+    }
+
+    include!("startup.rs");
+}
 pub mod statement_cache;
 pub mod test_transaction;
 pub mod timer;
 pub mod two_schedules;
 pub mod waiting_switch;
 pub mod web_service;
+/// The README's handler with a plain transaction in place of its section, as a control.
+pub mod web_service_without_lock {
+    /// Shadows the crate, so that the control runs the recipe's own text.
+    mod diesel_named_lock {
+        pub use ::diesel_named_lock::NamedLockError;
+
+        pub mod pool {
+            pub use diesel::r2d2::Pool as NamedLockPool;
+        }
+    }
+
+    trait WithoutLock<F, R> {
+        fn with_named_lock_transaction(&self, name: String, timeout: Duration, work: F) -> R;
+    }
+
+    impl<T, F> WithoutLock<F, Result<T, NamedLockError>> for Locks
+    where
+        F: FnOnce(&mut MysqlConnection) -> Result<T, NamedLockError>,
+    {
+        fn with_named_lock_transaction(&self, _: String, _: Duration, work: F) -> Result<T, NamedLockError> {
+            self.get().unwrap().transaction(|conn| work(conn))
+        }
+    }
+
+    include!("web_service.rs");
+}
 
 #[test]
 fn each_copied_recipe_appears_verbatim_in_its_guide() {
@@ -100,6 +154,7 @@ fn each_copied_recipe_appears_verbatim_in_its_guide() {
         ("rebuild", "docs/guards.md"),
         ("retry", "docs/timeouts.md"),
         ("service", "docs/migrations.md"),
+        ("startup", "README.md"),
         ("statement_cache", "docs/transactions.md"),
         ("test_transaction", "docs/testing.md"),
         ("timer", "docs/jobs.md"),

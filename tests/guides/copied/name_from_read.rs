@@ -3,10 +3,10 @@ use std::time::Duration;
 use diesel::prelude::*;
 use diesel_named_lock::NamedLockExt;
 
-diesel::table! { orders { id -> Integer, customer -> Integer, paid -> Bool } }
+diesel::table! { orders { id -> Integer, customer -> Integer } }
 
-pub fn pay(conn: &mut MysqlConnection, order: i32) -> QueryResult<()> {
-    let order = orders::table.find(order);
+pub fn pay(conn: &mut MysqlConnection, id: i32) -> QueryResult<()> {
+    let order = orders::table.find(id);
     loop {
         let customer: i32 = order.select(orders::customer).first(conn)?;
         let name = format!("customer:{customer}");
@@ -15,7 +15,7 @@ pub fn pay(conn: &mut MysqlConnection, order: i32) -> QueryResult<()> {
             if order.select(orders::customer).for_update().first::<i32>(conn)? != customer {
                 return Ok(false);
             }
-            diesel::update(order).set(orders::paid.eq(true)).execute(conn).map(|_| true)
+            pay_from_balance(conn, id).map(|_| true)
         })?;
         if is_done {
             return Ok(());

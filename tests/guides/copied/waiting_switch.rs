@@ -13,5 +13,5 @@ pub fn tick_and_wait(
     idle_limit: Duration,
 ) -> Result<JobOutcome<()>, JobError> {
     let old_lock = NamedLock::new(job.lock_name())?.timeout(wait).idle_limit(idle_limit);
-    old_lock.run(conn, |conn| job.clone().per_database().run(conn, |_| Ok(())))
+    old_lock.run(conn, |conn| job.clone().per_database().run(conn, |_| Ok(()))) // Your work.
 }

@@ -1,0 +1,17 @@
+use std::time::Duration;
+
+use diesel::prelude::*;
+use diesel_migrations::EmbeddedMigrations;
+use diesel_named_lock::{NamedLockConnection, job::SingletonJob, migration::{self, MigrationError, MigrationExt}};
+
+pub fn at_start(conn: &mut impl MigrationExt, yours: EmbeddedMigrations) -> Result<(), MigrationError> {
+    conn.run_pending_migrations_locked(yours, Duration::from_secs(600))?;
+    conn.run_pending_migrations_locked(migration::MIGRATIONS, Duration::from_secs(600))?; // The table that records jobs.
+    Ok(())
+}
+
+pub fn every_few_minutes(conn: &mut impl NamedLockConnection) -> QueryResult<()> {
+    let job = SingletonJob::new("shop:clean-up")?.per_database().once_per(Duration::from_secs(24 * 60 * 60));
+    println!("{}", job.run(conn, clean_up)?);
+    Ok(())
+}
