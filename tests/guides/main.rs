@@ -6,6 +6,7 @@ mod jobs;
 mod leader;
 mod migrations;
 mod nonblocking;
+mod proxies;
 mod sections;
 mod service;
 mod sql_and_grants;
