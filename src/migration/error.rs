@@ -1,10 +1,10 @@
 //! The error type for migrations.
 
-use std::{error::Error, fmt};
+use std::{error::Error, fmt, time::Duration};
 
 use diesel::{migration::MigrationVersion, result::Error::DatabaseError};
 
-use super::{IDLE_LIMIT, versions};
+use super::versions;
 use crate::error::NamedLockError;
 
 /// An error from running or reverting migrations. The variants [`Failed`](Self::Failed) and [`Lost`](Self::Lost) list
@@ -94,12 +94,12 @@ impl MigrationError {
 
     /// Extends the message of the source error with the likely reason why the connection was lost. The source error
     /// keeps its type, because programs may downcast it.
-    pub(super) fn mention_idle_limit(&mut self) {
+    pub(super) fn mention_idle_limit(&mut self, limit: Duration) {
         if let Self::Failed { source, .. } = self
             && let Some(DatabaseError(_, cause)) = source.downcast_mut()
         {
             *cause = Box::new(format!(
-                "{} (the server closes a connection that a migration leaves idle for {IDLE_LIMIT:?}; if this one computes for longer, \
+                "{} (the server closes a connection that a migration leaves idle for {limit:?}; if this one computes for longer, \
                  begin it with `SET SESSION wait_timeout = 600`)",
                 cause.message()
             ));
@@ -134,9 +134,11 @@ impl fmt::Display for Step {
 /// Returns the advice for the message of a failed migration.
 ///
 /// Users must not undo this crate's own migrations, because that would reset the fencing tokens. An application's copy
-/// of such a migration may have any version, so copies are recognised by the table name in the error.
+/// of such a migration may have any version, so copies are recognised by a table or constraint that the error names.
 fn advice(version: &MigrationVersion<'_>, cause: &dyn Error) -> &'static str {
-    if versions::is_own(version) || cause.to_string().contains("named_lock_") {
+    const OWN_NAMES: [&str; 3] = ["named_lock_fences", "named_lock_ledger", "named_lock_key_is_running_elsewhere"];
+    let cause = cause.to_string();
+    if versions::is_own(version) || OWN_NAMES.iter().any(|name| cause.contains(name)) {
         "keep the tables of diesel-named-lock, which hold its tokens and runs; its current migrations are safe to repeat, so remove \
          the cause (such as a long transaction, a copy of its old SQL, or an upgrade without `GRANT CREATE, ALTER, SELECT` on \
          these tables) and try again"

@@ -27,7 +27,11 @@ use crate::{
         blocking::section::{self, ActiveSection, kill_silently},
     },
     section::log_line::TARGET,
+    session::IdleLimit,
 };
+
+/// The upper bound of a migration's idle limit, so that a vanished host can't block the others for hours.
+const LONGEST_IDLE_LIMIT: Duration = Duration::from_secs(5 * 60);
 
 /// Returns whether every migration of `source` is known to be applied. Returns `false` after any error, so that the
 /// caller checks again under the lock.
@@ -55,6 +59,9 @@ where
     T: AsRef<[MigrationVersion<'static>]> + Into<Vec<MigrationVersion<'static>>>,
 {
     let lock = database_lock(conn)?;
+    // Half of the timeout lets a process that waits with the same timeout outlast a vanished holder.
+    let mut idle_limit = (timeout / 2).clamp(IDLE_LIMIT, LONGEST_IDLE_LIMIT);
+    let raised_limit = IdleLimit::new(idle_limit).map_err(NamedLockError::from)?;
     // A migration that panics may leave any settings behind, so the session is killed in that case.
     let mut conn = scopeguard::guard_on_unwind(conn, kill_silently);
     let mut is_dirty = false;
@@ -69,7 +76,14 @@ where
         };
         outcome
     };
-    let section = acquire(&mut **conn, &lock, timeout).map(|active| active.run(migrate));
+    let section = acquire(&mut **conn, &lock, timeout).map(|mut active| {
+        // If the session ends in the middle of a migration, the next holder repeats that migration. A waiter has begun
+        // nothing, so raise the limit only now that the lock is held.
+        let raised = if idle_limit > IDLE_LIMIT { active.raise_idle_limit(raised_limit) } else { Ok(()) };
+        // The session's own `wait_timeout` may be shorter.
+        idle_limit = active.tracker().idle_limit.unwrap_or(idle_limit);
+        active.run(|conn| raised.map_err(MigrationError::unplanned).and_then(|()| migrate(conn)))
+    });
     // Disarm the guard, since nothing has panicked here. If this call runs in a destructor during another panic, an
     // armed guard would kill the session.
     let conn = ScopeGuard::into_inner(conn);
@@ -79,8 +93,8 @@ where
     let section = section?;
     match (section.value, section.error) {
         (Ok(done), Some(source)) => Err(MigrationError::Lost { done: done.into(), source }),
-        (Err(mut error), Some(NamedLockError::Lost { .. })) if section.held >= IDLE_LIMIT => {
-            error.mention_idle_limit();
+        (Err(mut error), Some(NamedLockError::Lost { .. })) if section.held >= idle_limit => {
+            error.mention_idle_limit(idle_limit);
             Err(error)
         }
         (value, _) => value,

@@ -49,7 +49,8 @@
 //!
 //! To use a different lock name, put `NamedLock::new("shop:schema")?.idle_limit(migration::IDLE_LIMIT)` in place of
 //! `database_lock(conn)?`. Without that [idle limit](IDLE_LIMIT), a host that vanishes keeps the lock until
-//! `wait_timeout` expires, by default after 8 hours.
+//! `wait_timeout` expires, by default after 8 hours. Unlike `MigrationExt`, your own section keeps the limit of 30
+//! seconds whatever its timeout, so [raise the limit](IDLE_LIMIT) if a migration is not safe to repeat.
 //!
 //! # What a migration leaves in its session
 //!
@@ -115,9 +116,9 @@
 //! The lock stays held until one side times out, by default after 8 hours (`wait_timeout`). Any `batch_execute` of
 //! several statements has this fault, on MariaDB and on MySQL, with or without this crate.
 //!
-//! To end such a hang, a section under [`database_lock`] lowers the session's timeouts to [`IDLE_LIMIT`]. After that
-//! time, the server closes the connection, which fails the migration and frees the lock. A statement that runs for
-//! longer than the limit is not affected.
+//! To end such a hang, the migration lock has an [idle limit](IDLE_LIMIT). After that time, the server closes the
+//! connection, which fails the migration and frees the lock. A statement that runs for longer than the limit is not
+//! affected.
 //!
 //! # Limitations
 //!
@@ -205,6 +206,8 @@ pub const MIGRATIONS: EmbeddedMigrations = embed_migrations!();
 /// Each method waits for the lock for at most `timeout`, and logs a message at `info` level if it has to wait. The time
 /// that a migration may run is not limited. While it holds the lock, the method checks which migrations it has to run
 /// or revert. Each migration is committed when it is done, also in a session without autocommit.
+///
+/// `timeout` also determines the migrations' [idle limit](IDLE_LIMIT), so use the same timeout in all processes.
 ///
 /// After a success, the session's settings are restored. After a failed migration, **the session is killed**.
 /// See [what a migration leaves in its session](self#what-a-migration-leaves-in-its-session).
@@ -344,18 +347,21 @@ impl<DB: NamedLockBackend, C: NamedLockConnection<DB> + MigrationHarness<DB> + '
 
 /// The [idle limit](NamedLock::idle_limit) of [`database_lock`]: 30 seconds.
 ///
-/// If the migrating client sends nothing for this long, the server ends its session, which frees the lock. The limit
+/// The methods of [`MigrationExt`] have this limit while they wait. Once they hold the lock, their limit is half of
+/// their `timeout`, but at least 30 seconds and at most 5 minutes. The limit never exceeds the session's own timeouts.
+///
+/// If the migrating client is silent for the whole limit, the server ends its session, which frees the lock. The limit
 /// applies only between statements, so a single statement may run for hours. The limit protects other processes from a
 /// host that vanishes, and from a [batch that `KILL QUERY` has interrupted](self#batches-and-kill-query). Give those
 /// processes a timeout well above the limit, so that they are still waiting when the lock becomes free.
 ///
 /// A healthy client can also lose its lock and its connection. This happens if a migration written in Rust computes for
 /// longer than the limit without sending a statement, or if the network stalls for that long. The migration may then be
-/// applied but not recorded, so that the next start runs it again.
+/// applied but not recorded, so that a waiting process or the next start runs it again.
 ///
-/// For a longer limit, begin the migration with `SET SESSION wait_timeout = 600`, which also applies to the later
-/// migrations of the same call. Or call [`run_pending`] under a lock with that limit. In either case, also raise the
-/// timeout for acquiring the lock well above the new limit:
+/// For a limit above 5 minutes, begin the migration with `SET SESSION wait_timeout = 600`, which also applies to the
+/// later migrations of the same call. Or call [`run_pending`] under a lock with that limit. In either case, also raise
+/// the timeout for acquiring the lock well above the new limit:
 ///
 /// ```no_run
 /// # use std::time::Duration;

@@ -180,7 +180,7 @@ impl LockTracker {
         deadline: Deadline,
     ) -> Result<(), NamedLockError> {
         let Err(source) = limit_idle_time::<D, C>(conn, limit, &mut self.timeouts).await else {
-            self.idle_limit = self.timeouts.map(|before| Duration::from_secs(before.wait.min(limit.seconds())));
+            self.record_idle_limit(limit);
             return Ok(());
         };
         let name = self.names.first().clone();
@@ -190,6 +190,24 @@ impl LockTracker {
         }
         D::mark_broken(conn);
         Err(NamedLockError::Broken { name, source })
+    }
+
+    /// Raises the section's idle limit to `limit`, but never beyond the session's original timeouts. Sends nothing if
+    /// the section has no idle limit.
+    #[cfg(feature = "migrations")]
+    pub(crate) async fn raise_idle_limit<D: Driver<C>, C>(
+        &mut self,
+        conn: &mut C,
+        limit: IdleLimit,
+    ) -> Result<(), Error> {
+        let Some(before) = self.timeouts else { return Ok(()) };
+        super::idle_limit::shorten_timeouts::<D, C>(conn, before, limit).await?;
+        self.record_idle_limit(limit);
+        Ok(())
+    }
+
+    fn record_idle_limit(&mut self, limit: IdleLimit) {
+        self.idle_limit = self.timeouts.map(|before| Duration::from_secs(before.wait.min(limit.seconds())));
     }
 
     /// Returns whether this session already holds the lock at `index`.

@@ -59,7 +59,8 @@ fn assert_a_success_is_committed(
 fn a_successful_run_is_committed_and_recorded() {
     for change in SESSION_CHANGES {
         assert_a_success_is_committed(change, [1, 0], |conn, folder| {
-            conn.run_pending_migrations_locked(source(folder), AMPLE_TIME).map(drop)
+            // With this timeout, the method also sends the statement that raises the idle limit.
+            conn.run_pending_migrations_locked(source(folder), LONG_PATIENCE).map(drop)
         });
     }
 }

@@ -4,6 +4,7 @@
 mod each_statement;
 mod failures;
 mod fixture;
+mod idle_limit;
 mod locks;
 #[cfg(feature = "async")]
 mod nonblocking;

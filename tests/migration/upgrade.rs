@@ -119,9 +119,16 @@ fn an_upgrade_blocked_by_a_long_transaction_times_out_and_can_be_repeated() {
 #[test]
 fn if_a_copy_of_the_crates_old_sql_fails_the_error_advises_keeping_the_tables() {
     let database = database_of(FIRST_RELEASE);
-    let copy = migrations(&[("1_locks", "CREATE TABLE named_lock_fences (name INT)", "")]);
-    let error = database.connect().run_pending_migrations_locked(source(&copy), AMPLE_TIME).unwrap_err().to_string();
-    assert!(error.contains("keep the tables") && !error.contains("undo"), "{error}");
+    for sql in [
+        "CREATE TABLE named_lock_fences (name INT)",
+        "CREATE TABLE named_lock_ledger (name INT)",
+        "ALTER TABLE named_lock_ledger DROP CONSTRAINT named_lock_key_is_running_elsewhere",
+    ] {
+        let copy = migrations(&[("1_locks", sql, "")]);
+        let error =
+            database.connect().run_pending_migrations_locked(source(&copy), AMPLE_TIME).unwrap_err().to_string();
+        assert!(error.contains("keep the tables") && !error.contains("undo"), "{error}");
+    }
 }
 
 #[test]

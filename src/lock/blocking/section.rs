@@ -146,6 +146,13 @@ impl<P: BlockingAccess> ActiveSection<P> {
         resume(Reborrowed(conn), tracker.inside(), self.waited)
     }
 
+    /// Raises the section's idle limit to `limit`, but never beyond the session's original timeouts.
+    #[cfg(feature = "migrations")]
+    pub(crate) fn raise_idle_limit(&mut self, limit: crate::IdleLimit) -> QueryResult<()> {
+        let (conn, tracker) = &mut *self.guarded;
+        ready(tracker.raise_idle_limit::<Blocking, _>(conn.connection(), limit))
+    }
+
     pub(crate) fn tracker(&mut self) -> &mut LockTracker {
         &mut self.guarded.1
     }
