@@ -89,7 +89,7 @@ impl fmt::Display for ConnectionId {
 /// # }
 /// ```
 ///
-/// The customizer costs four round trips for each new connection.
+/// The customizer costs seven round trips for each new connection.
 ///
 /// The server also kills connections that sit idle in the pool for longer than the limit. Set the pool's `idle_timeout`
 /// well below the limit, so that the pool replaces idle connections first (r2d2 checks for them every 30 seconds).

@@ -17,6 +17,9 @@ use crate::statement::backend::NamedLockBackend;
 /// The maximum number of attempts to probe the cache setting. `KILL QUERY` may interrupt the probe, so it is retried.
 const PROBE_ATTEMPTS: usize = 10;
 
+const DO: Probe<0> = Probe("DO @diesel_named_lock_probe");
+const SET: Probe<1> = Probe("SET @diesel_named_lock_probe = 0");
+
 /// Calls `send`, which sends a cached query, and clears the cache if the query fails.
 pub(super) fn clear_on_error<C: AnyConnection, T, E>(
     conn: &mut C,
@@ -45,7 +48,9 @@ pub(crate) fn clear<C: AnyConnection>(conn: &mut C) {
 pub(crate) fn clear_on_any_driver<C: AnyConnection>(conn: &mut C) {
     let was_on = {
         let mut conn = scopeguard::guard(&mut *conn, switch_off);
-        (0..PROBE_ATTEMPTS).find_map(|_| is_on(*conn).ok())
+        // Prefer `DO`, because a prepared `SET` can break the application's batches behind ProxySQL (see `proxysql`).
+        // The last attempt uses `SET`, because a Galera node without a majority refuses `DO`.
+        (1..PROBE_ATTEMPTS).find_map(|_| is_on(*conn, DO).ok()).or_else(|| is_on(*conn, SET).ok())
     };
     if was_on == Some(true) {
         conn.set_prepared_statement_cache_size(CacheSize::Unbounded);
@@ -59,17 +64,22 @@ fn switch_off<C: AnyConnection>(conn: &mut C) {
 
 /// Returns whether the statement cache is enabled.
 ///
-/// The two statements have the same cache key. With a cache, the `SET` is therefore executed twice and affects no row.
+/// The two statements have the same cache key. With a cache, `first` is therefore executed twice and affects no row.
 /// Without a cache, the `SELECT` is executed and affects one row.
-fn is_on<C: AnyConnection>(conn: &mut C) -> QueryResult<bool> {
-    conn.execute_returning_count(&Probe("SET @diesel_named_lock_probe = 0"))?;
-    Ok(conn.execute_returning_count(&Probe("SELECT 1 LIMIT 1 INTO @diesel_named_lock_probe"))? == 0)
+fn is_on<C: AnyConnection, const KEY: u8>(conn: &mut C, first: Probe<KEY>) -> QueryResult<bool> {
+    conn.execute_returning_count(&first)?;
+    Ok(conn.execute_returning_count(&Probe::<KEY>("SELECT 1 LIMIT 1 INTO @diesel_named_lock_probe"))? == 0)
 }
 
-#[derive(QueryId)]
-struct Probe(&'static str);
+/// A statement whose cache key depends only on `KEY`, and not on its SQL.
+struct Probe<const KEY: u8>(&'static str);
 
-impl<DB: NamedLockBackend> QueryFragment<DB> for Probe {
+impl<const KEY: u8> QueryId for Probe<KEY> {
+    type QueryId = Self;
+    const HAS_STATIC_QUERY_ID: bool = true;
+}
+
+impl<DB: NamedLockBackend, const KEY: u8> QueryFragment<DB> for Probe<KEY> {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         out.push_sql(self.0);
         Ok(())

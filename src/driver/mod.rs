@@ -40,6 +40,8 @@ pub(crate) mod nonblocking;
 pub(crate) mod out_of_sync;
 #[cfg(feature = "blocking")]
 pub(crate) mod prepared_transaction;
+#[cfg(feature = "blocking")]
+pub(crate) mod proxysql;
 pub(crate) mod retry;
 pub(crate) mod status;
 #[cfg(test)]

@@ -39,6 +39,11 @@ pub(super) fn is_up_to_date<C: AnyConnection>(conn: &mut C, source: &impl Migrat
     if status::depth(conn) != Ok(0) {
         return false;
     }
+    // Check that the table exists without preparing a statement. If the database was dropped and created again,
+    // ProxySQL may still have our prepared query in its cache, and disconnects when it can't prepare that query again.
+    if conn.batch_execute("SELECT 1 FROM __diesel_schema_migrations LIMIT 0").is_err() {
+        return false;
+    }
     let (Ok(wanted), Ok(applied)) = (source.migrations(), ready(applied_versions::<Blocking, C>(conn))) else {
         return false;
     };

@@ -173,7 +173,7 @@ use crate::{
         blocking::{Blocking, ready},
         cache,
         connection::{AnyConnection, NamedLockConnection},
-        status,
+        proxysql, status,
     },
     error::NamedLockError,
     lock::NamedLock,
@@ -416,6 +416,7 @@ pub fn database_lock<C: AnyConnection>(conn: &mut C) -> Result<NamedLock, Migrat
         Err(failed) => return Err(MigrationError::unplanned(failed.error)),
     };
     let database = folded(&database.ok_or(MigrationError::NoDatabase)?);
+    proxysql::keep_batches_working(conn);
     cache::clear_on_any_driver(conn);
     let lock = NamedLock::new(LockName::hashed(&format!("{PREFIX}:{database}")))?;
     Ok(lock.idle_limit(IDLE_LIMIT))

@@ -91,10 +91,10 @@ fn a_pools_idle_limit_shortens_only_the_timeouts_that_are_longer() {
 }
 
 #[test]
-fn a_pools_idle_limit_adds_four_round_trips_to_a_new_connection() {
+fn a_pools_idle_limit_adds_seven_round_trips_to_a_new_connection() {
     let plain = statement_counts(&mut pool_of_one().get().unwrap());
     let limited = statement_counts(&mut limited_pool(AMPLE_TIME, server().url()).get().unwrap());
-    assert_eq!((limited.0 - plain.0, limited.1 - plain.1), (2, 2));
+    assert_eq!((limited.0 - plain.0, limited.1 - plain.1), (5, 2));
 }
 
 /// Asserts that a waiter gets the lock within the idle limit (plus a margin) after the holder is cut off from the

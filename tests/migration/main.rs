@@ -10,6 +10,7 @@ mod locks;
 mod nonblocking;
 mod own_tables;
 mod process;
+mod proxysql;
 mod race;
 mod restored;
 mod revert;

@@ -1,9 +1,10 @@
 //! Tests Galera nodes that are cut off from the majority of their cluster.
 
-use diesel::connection::SimpleConnection;
+use diesel::{connection::SimpleConnection, r2d2::Pool};
 use diesel_named_lock::{
-    LockName, NamedLockError, NamedLockExt,
+    IdleLimit, LockName, NamedLockError, NamedLockExt,
     operator::{Severity, Topic, break_lock, server_report},
+    pool::CleanSessions,
 };
 
 use test_server::galera_library;
@@ -11,6 +12,8 @@ use testkit::{
     backend::DbConnection,
     clusters::{connect_to, galera::Cluster},
     common::*,
+    failing::{failing_query, succeeding_query},
+    round_trips::round_trips_of,
 };
 
 use crate::report::*;
@@ -34,12 +37,24 @@ fn a_galera_node_without_its_majority_is_reported_as_a_danger_and_still_grants_l
     assert_finding(&report, Topic::Galera, Severity::Danger, "non-Primary");
     assert_eq!(get_lock(&mut conn, "granted", 0), Some(1));
 
+    // This node refuses `DO`, which the crate sends for the sake of ProxySQL.
+    conn.batch_execute("DO 0").expect_err("error 1047");
+    assert_pool_connects_and_keeps_its_statement_cache(cluster.nodes[0].url());
+
     // Check the report's advice that `KILL` works on this node only with `wsrep_dirty_reads`.
     let mut operator = connect_to(&cluster.nodes[0]);
     let kill = format!("KILL {}", id(&mut conn));
     operator.batch_execute(&kill).expect_err("error 1047");
     operator.batch_execute(&format!("SET SESSION wsrep_dirty_reads = ON; {kill}")).unwrap();
     wait_until("the lock to be free", || get_lock(&mut operator, "granted", 0) == Some(1));
+}
+
+fn assert_pool_connects_and_keeps_its_statement_cache(url: &str) {
+    let pool = Pool::builder().max_size(1).connection_customizer(Box::new(IdleLimit::new(NEVER).unwrap()));
+    let mut conn = pool.build(CleanSessions::new(Manager::new(url))).unwrap().get().unwrap();
+    conn.with_named_lock("failing", AMPLE_TIME, failing_query).unwrap_err();
+    succeeding_query(&mut conn).unwrap();
+    assert_eq!(round_trips_of(&mut conn, |conn| assert_eq!(succeeding_query(conn), Ok(1.0))), (1, 0));
 }
 
 /// On a node without a majority, `KILL`, `COMMIT` and `ROLLBACK` fail with error 1047 unless the session has enabled

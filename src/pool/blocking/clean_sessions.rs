@@ -9,7 +9,7 @@ use crate::{
     driver::{
         blocking::{Blocking, ready},
         connection::AnyConnection,
-        status,
+        proxysql, status,
     },
     section::{
         clean::{Cleaned, clean_session},
@@ -55,7 +55,7 @@ use crate::{
 /// Each check-in costs one round trip on MariaDB. It costs two on MySQL, which has no variable that shows whether a
 /// transaction is open. The thread that drops the connection waits for these round trips. The round trips are skipped
 /// if Diesel reports the connection as broken or the thread is panicking, because the pool then closes the connection
-/// anyway.
+/// anyway. Each new connection costs three more round trips.
 ///
 /// # What it does not promise
 ///
@@ -90,7 +90,10 @@ where
     type Error = M::Error;
 
     fn connect(&self) -> Result<Self::Connection, Self::Error> {
-        self.manager.connect()
+        let mut conn = self.manager.connect()?;
+        // On MySQL, the cleanup sends a prepared `SET`.
+        proxysql::keep_batches_working(&mut conn);
+        Ok(conn)
     }
 
     fn is_valid(&self, conn: &mut Self::Connection) -> Result<(), Self::Error> {

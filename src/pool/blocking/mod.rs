@@ -20,6 +20,7 @@ use crate::{
     driver::{
         blocking::{Blocking, ready},
         connection::AnyConnection,
+        proxysql,
     },
     error::NamedLockError,
     lock::NamedLock,
@@ -58,7 +59,8 @@ use crate::{
 /// use std::time::Duration;
 ///
 /// use diesel::{MysqlConnection, prelude::*, r2d2::{ConnectionManager, Pool}};
-/// use diesel_named_lock::{NamedLockError, pool::NamedLockPool};
+/// use diesel_named_lock::pool::NamedLockPool;
+/// # fn sell_if_in_stock(_: &mut MysqlConnection) -> QueryResult<()> { todo!() }
 ///
 /// fn main() -> Result<(), Box<dyn std::error::Error>> {
 ///     let pool = Pool::new(ConnectionManager::<MysqlConnection>::new("mysql://app@127.0.0.1/shop"))?;
@@ -66,10 +68,8 @@ use crate::{
 ///     std::thread::scope(|scope| {
 ///         for _ in 0..100 {
 ///             scope.spawn(|| {
-///                 locks.with_named_lock("shop:stock", Duration::from_secs(5), |conn| {
-///                     diesel::sql_query("UPDATE stock SET amount = amount - 1").execute(conn)?;
-///                     Ok::<_, NamedLockError>(())
-///                 })
+///                 let sold = locks.with_named_lock("shop:stock", Duration::from_secs(5), |conn| sell_if_in_stock(conn));
+///                 println!("{sold:?}");
 ///             });
 ///         }
 ///     });
@@ -246,11 +246,9 @@ where
     /// ```no_run
     /// # use diesel::{MysqlConnection, prelude::*, r2d2::ConnectionManager};
     /// # use diesel_named_lock::{NamedLock, NamedLockError, pool::NamedLockPool};
+    /// # fn merge_accounts(_: &mut MysqlConnection, _: u32, _: u32) -> Result<(), NamedLockError> { todo!() }
     /// # fn sync(locks: &NamedLockPool<ConnectionManager<MysqlConnection>>) -> Result<(), NamedLockError> {
-    /// locks.run(&NamedLock::all_of(["account:7", "account:4"])?, |conn| {
-    ///     diesel::sql_query("UPDATE account SET cents = 0 WHERE id IN (4, 7)").execute(conn)?;
-    ///     Ok(())
-    /// })
+    /// locks.run(&NamedLock::all_of(["account:7", "account:4"])?, |conn| merge_accounts(conn, 7, 4))
     /// # }
     /// ```
     ///
@@ -430,6 +428,7 @@ where
     E: From<diesel::result::Error>,
 {
     fn on_acquire(&self, conn: &mut C) -> Result<(), E> {
+        proxysql::keep_batches_working(conn);
         Ok(ready(limit_idle_time::<Blocking, C>(conn, *self, &mut None))?)
     }
 }

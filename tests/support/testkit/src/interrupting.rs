@@ -1,5 +1,5 @@
 //! A proxy that makes commands fail as if `KILL QUERY` had interrupted them. A test chooses the commands by a substring
-//! of their SQL, and sets how many of them fail. The proxy can also delay a command.
+//! of their SQL, and sets how many of them fail. The proxy can also delay a command, and it records all statements.
 
 use std::{
     collections::HashMap,
@@ -49,6 +49,24 @@ struct Shared {
     /// How many more matching commands the proxy will affect.
     remaining: Mutex<u32>,
     interrupted: AtomicU32,
+    sent: Mutex<Vec<Sent>>,
+}
+
+/// The SQL of a statement, and how the client sent it.
+#[derive(Debug, Clone)]
+pub enum Sent {
+    /// The client sent the statement as text, as `batch_execute` does.
+    Text(String),
+    /// The client asked the server to prepare the statement.
+    Prepared(String),
+}
+
+impl Sent {
+    #[must_use]
+    pub fn contains(&self, part: &str) -> bool {
+        let (Self::Text(sql) | Self::Prepared(sql)) = self;
+        sql.contains(part)
+    }
 }
 
 /// What the proxy does with a matching command.
@@ -56,6 +74,8 @@ struct Shared {
 enum Effect {
     #[default]
     Fails,
+    /// The command fails with this error number.
+    FailsWith(u16),
     /// The server executes the command, but the client receives an error.
     FailsAfterwards,
     /// The command is replaced with `DO 0`, which succeeds and affects no row.
@@ -100,6 +120,11 @@ impl InterruptingProxy {
         self.start(times, sql, Effect::Fails);
     }
 
+    /// Makes the next command whose SQL contains `sql` fail with the error `number`.
+    pub fn fail_with(&self, number: u16, sql: &str) {
+        self.start(1, sql, Effect::FailsWith(number));
+    }
+
     /// Lets the server execute the next command whose SQL contains `sql`, but tells the client that the command was
     /// interrupted.
     pub fn interrupt_after(&self, sql: &str) {
@@ -142,6 +167,12 @@ impl InterruptingProxy {
     pub fn interrupted(&self) -> u32 {
         self.shared.interrupted.load(Ordering::SeqCst)
     }
+
+    /// Returns the statements that clients have prepared or sent as text, in the order of their arrival.
+    #[must_use]
+    pub fn sent(&self) -> Vec<Sent> {
+        lock(&self.shared.sent).clone()
+    }
 }
 
 impl Shared {
@@ -179,6 +210,9 @@ impl Shared {
                 _ => None,
             };
             let is_prepare = payload.first() == Some(&PREPARE) && sequence == 0;
+            if payload.first() != Some(&EXECUTE) {
+                lock(&self.sent).extend(sql.clone().map(if is_prepare { Sent::Prepared } else { Sent::Text }));
+            }
             if let Some(effect) = sql.as_ref().and_then(|sql| self.effect_on(sql, is_prepare)) {
                 if effect == Effect::IsWithheld {
                     while *lock(&self.effect) == effect {
@@ -191,7 +225,11 @@ impl Shared {
                     statements.discards_responses.store(true, Ordering::SeqCst);
                     server.write_all(&packet)?;
                 }
-                let replacement = if effect == Effect::FindsNoRow { "DO 0" } else { INTERRUPTED };
+                let replacement = match effect {
+                    Effect::FindsNoRow => "DO 0".to_owned(),
+                    Effect::FailsWith(number) => format!("SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = {number}"),
+                    _ => INTERRUPTED.to_owned(),
+                };
                 let length = u8::try_from(1 + attributes.len() + replacement.len()).expect("a short packet");
                 server.write_all(&[&[length, 0, 0, 0, QUERY], attributes, replacement.as_bytes()].concat())?;
                 continue;

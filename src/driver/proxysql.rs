@@ -1,0 +1,15 @@
+//! Keeps batches of several statements working behind ProxySQL.
+//!
+//! Diesel switches multi-statement mode on for each batch. After one of this crate's prepared `SET` statements,
+//! ProxySQL 2.7.1 locks the session to its hostgroup and no longer passes that switch on, so a batch of several
+//! statements fails with a syntax error. The fault does not occur if any batch has run before the `SET`.
+
+use super::connection::AnyConnection;
+
+/// Sends a batch that does nothing, which takes three round trips. Call this before a prepared `SET`.
+///
+/// An error is ignored, because the caller's own statements may still work. For example, a Galera node without a
+/// majority refuses `DO`, but accepts `SET`.
+pub(crate) fn keep_batches_working<C: AnyConnection>(conn: &mut C) {
+    let _ = conn.batch_execute("DO 0");
+}
