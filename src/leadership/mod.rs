@@ -33,7 +33,8 @@
 //! | its network is partitioned, or its host loses power | after the idle limit | before the next leader takes over |
 //!
 //! The next leader also waits for any open transaction that has checked [the term](Leadership::term). [The
-//! guide](crate::docs::leader_election) shows how to limit that wait.
+//! guide](crate::docs::leader_election) shows how to limit that wait. Each candidate that is cut off together with the
+//! leader [can add another idle limit](crate::docs::guarantees#recovery).
 //!
 //! # What it does not promise
 //!

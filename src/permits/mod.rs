@@ -200,7 +200,8 @@ impl Permits {
 /// [turnstile](Permits#how-it-works) `index:shared#wait`. A shared section works like a [permit](Permits): it passes
 /// the turnstile and holds one of the 64 locks. An exclusive section keeps the turnstile, so that no other section can
 /// enter, and then waits until it holds all 64 locks. Sections are served first come, first served, so neither kind
-/// starves the other.
+/// starves the other. However, an async `wait_forever` [can be
+/// overtaken](crate::docs::timeouts_and_retries#waiting-for-ever).
 ///
 /// # What it costs
 ///

@@ -9,7 +9,7 @@ pub fn schedule(url: String) -> Result<(), Box<dyn std::error::Error>> {
             while !leadership.stepped_down(Duration::from_secs(1)) {
                 writes.run_transaction(&mut conn, |conn| {
                     fence::check(conn, leadership.name(), term)?;
-                    diesel::sql_query("UPDATE jobs SET started = 1 WHERE due < NOW()").execute(conn)?;
+                    start_due_jobs(conn)?;
                     Ok::<_, FenceError>(())
                 })?;
             }

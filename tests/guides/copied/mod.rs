@@ -46,6 +46,10 @@ pub mod leader {
     /// Shorter than in the guide, so that the test does not have to wait for a minute.
     const MINUTE: Duration = Duration::from_secs(10);
 
+    fn start_due_jobs(conn: &mut MysqlConnection) -> QueryResult<usize> {
+        diesel::sql_query("UPDATE jobs SET started = 1 WHERE due < NOW()").execute(conn)
+    }
+
     include!("leader.rs");
 }
 pub mod name_from_read {
