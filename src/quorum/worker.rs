@@ -155,8 +155,13 @@ where
                     Err(RecvTimeoutError::Timeout) => {}
                 }
             }
-            self.check_session();
-            self.last_activity = Instant::now();
+            let sent_at = Instant::now();
+            let is_confirmed = self.check_session();
+            // After a confirmation, the node's silence counts from `sent_at`, so schedule the next check from then too.
+            // Otherwise two short stalls could add up to a loss. But if the check took a whole interval, pause anyway,
+            // so that slow checks can't starve the tasks.
+            let counts_from_sending = is_confirmed && sent_at.elapsed() < self.check_interval;
+            self.last_activity = if counts_from_sending { sent_at } else { Instant::now() };
         }
     }
 
@@ -165,18 +170,27 @@ where
     /// If the session has acquired the lock, the worker verifies that the session still holds it, and reports the
     /// result. A worker without the lock tries to acquire it while the section is running. Before and after the
     /// section, such a worker only pings its connection. If the section has forfeited its lock, the worker releases the
-    /// lock instead of checking anything.
-    fn check_session(&mut self) {
-        let (members, sent_at) = (self.shared.members.clone(), Instant::now());
+    /// lock instead of checking anything. Returns whether the server has confirmed the lock.
+    fn check_session(&mut self) -> bool {
+        let members = self.shared.members.clone();
         match self.state {
-            _ if members.is_forfeited() => return self.release_and_check_in(),
+            _ if members.is_forfeited() => self.release_and_check_in(),
             ConnectionState::NoConnection | ConnectionState::Connected(_) if members.is_section_running() => {
-                return self.try_to_join();
+                self.try_to_join();
             }
-            ConnectionState::NoConnection | ConnectionState::Connected(_) => return self.keep_alive(),
-            ConnectionState::Locked(_) | ConnectionState::Lent(..) => {}
+            ConnectionState::NoConnection | ConnectionState::Connected(_) => self.keep_alive(),
+            ConnectionState::Locked(_) | ConnectionState::Lent(..) => return self.check_lock(),
         }
-        match self.still_holds() {
+        false
+    }
+
+    /// Verifies that the session still holds the lock, and reports the result to the `MemberTracker`. Returns whether
+    /// the server has confirmed the lock.
+    fn check_lock(&mut self) -> bool {
+        let (members, sent_at) = (self.shared.members.clone(), Instant::now());
+        let response = self.still_holds();
+        let is_confirmed = response == Some(Ok(()));
+        match response {
             Some(Ok(())) => {
                 self.node.note_response();
                 members.record_confirmation(self.id, sent_at);
@@ -189,9 +203,13 @@ where
                 }
             }
             None if self.node.is_only_busy() => members.reset_silence(self.id),
-            None => return self.forfeit_if_unreachable(),
+            None => {
+                self.forfeit_if_unreachable();
+                return false;
+            }
         }
         self.last_reachable = sent_at;
+        is_confirmed
     }
 
     /// Forfeits the lock on all nodes if this node has been unreachable for the idle limit. The closure is using this

@@ -1,6 +1,9 @@
 //! Tests how nodes leave and rejoin the majority while a guard holds its lock.
 
-use std::{thread, time::Duration};
+use std::{
+    thread,
+    time::{Duration, Instant},
+};
 
 use diesel::{connection::SimpleConnection, r2d2::Pool};
 use diesel_named_lock::quorum::{NodeState, QuorumError};
@@ -234,4 +237,25 @@ fn a_silent_node_that_kept_the_lock_becomes_a_member_again_when_it_responds() {
     kill_session(&servers[0], held[0].unwrap());
     guard.release().expect("two of three");
     assert_free(&servers, &name);
+}
+
+/// A node's silence counts from when its last check was sent. If the next check counted from the response, two short
+/// stalls could add up to the loss of the node.
+#[test]
+fn a_slow_check_does_not_postpone_the_next_check() {
+    let ([a, b, _], proxy) = (urls(servers()), InterruptingProxy::to(servers()[2].tcp_url()));
+    let pools = [a, b, proxy.url()].map(pool_to);
+    let quorum = builder_for_pools(&pools).answer_within(PATIENCE).build().unwrap();
+    let _guard = quorum.acquire(&unheld_lock().idle_limit(SHORT_IDLE_LIMIT)).unwrap();
+    let (check, interval) = ("IS_USED_LOCK", SHORT_IDLE_LIMIT / 3);
+    // A busy machine may delay a check, so try until one is prompt.
+    wait_until("a check less than an interval after a slow response", || {
+        proxy.withhold(check);
+        thread::sleep(interval / 2);
+        let resumed = Instant::now();
+        // This lets the withheld check through, and makes the proxy count the next one, which the guard then retries.
+        proxy.interrupt(1, check);
+        wait_until("the next check", || proxy.interrupted() == 1);
+        resumed.elapsed() < interval
+    });
 }
