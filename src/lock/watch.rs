@@ -23,8 +23,8 @@ use crate::{
     session::ConnectionId,
 };
 
-/// The minimum time between two pings. Shorter intervals are raised to this value.
-pub(crate) const SHORTEST_INTERVAL: Duration = Duration::from_millis(1);
+/// The minimum pause between the response to a ping and the next ping.
+const SHORTEST_INTERVAL: Duration = Duration::from_millis(1);
 
 type Callback = Box<dyn FnOnce() + Send>;
 
@@ -126,6 +126,14 @@ impl Watch {
         self.max_silence.saturating_sub(self.silent_for())
     }
 
+    /// Returns how long to pause after a successful ping.
+    ///
+    /// `interval` counts from when that ping was sent, as the lock's expiry does. If it counted from the response, a
+    /// slow response would leave the next ping less time to succeed, so two short outages could add up to a loss.
+    pub(crate) fn time_until_next_ping(&self, interval: Duration) -> Duration {
+        interval.saturating_sub(self.silent_for()).max(SHORTEST_INTERVAL)
+    }
+
     /// Sets the callback to run when the lock is lost. If the lock is already lost, runs `callback` immediately.
     pub(crate) fn on_loss(&self, callback: Callback) {
         let mut on_loss = self.lock();
@@ -154,7 +162,7 @@ impl Watch {
             if !self.record_response(sent, ping()) {
                 return None;
             }
-            match stop_receiver.recv_timeout(interval.max(SHORTEST_INTERVAL)) {
+            match stop_receiver.recv_timeout(self.time_until_next_ping(interval)) {
                 Err(RecvTimeoutError::Timeout) => {}
                 message => break message.ok(),
             }

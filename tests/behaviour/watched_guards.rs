@@ -20,7 +20,7 @@ use test_server::Server;
 use testkit::{
     backend::{Db, DbConnection},
     common::*,
-    hooks::before_each_statement,
+    hooks::{SlowPings, before_each_statement},
     interrupting::InterruptingProxy,
     logged::logged,
     proxy::Proxy,
@@ -214,6 +214,15 @@ fn the_session_is_pinged_repeatedly() {
         last = statement_counter(own_id);
     }
     drop(watched);
+}
+
+#[test]
+fn a_slow_ping_does_not_postpone_the_next_ping() {
+    let (mut guard, pings) = (guard_on(connect(), &unique_name("slow_ping")), SlowPings::default());
+    guard.set_instrumentation(pings.hook());
+    let watched = guard.keep_alive(SlowPings::INTERVAL).unwrap();
+    wait_until("a ping right after a slow ping", || pings.has_skipped_pause());
+    watched.into_guard().release().unwrap();
 }
 
 #[test]

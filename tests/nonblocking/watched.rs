@@ -5,11 +5,12 @@ use std::time::{Duration, Instant};
 use diesel_async::AsyncConnection;
 use diesel_named_lock::{
     KeepAliveError, NamedLockError,
-    nonblocking::{NamedLock, NamedLockGuard, pool::NamedLockPool},
+    nonblocking::{NamedLock, NamedLockExt, NamedLockGuard, pool::NamedLockPool},
 };
 use testkit::{
     backend::AsyncDbConnection,
-    common::{AMPLE_TIME, assert_free, assert_free_soon, holder, kill, server, unique_name, wait_until},
+    common::{AMPLE_TIME, NEVER, assert_free, assert_free_soon, holder, kill, server, unique_name, wait_until},
+    hooks::SlowPings,
     nonblocking::{LONG, bb8_of, connect, until},
     proxy::Proxy,
 };
@@ -31,6 +32,26 @@ async fn a_watched_guard_keeps_its_lock_beyond_its_idle_limit() {
     assert_eq!(holder(&name), Some(watched.connection_id().get()));
     watched.into_guard().await.release().await.unwrap();
     assert_free(&name);
+}
+
+#[tokio::test]
+async fn a_slow_ping_does_not_postpone_the_next_ping_of_a_watched_guard() {
+    let (mut guard, pings) = (acquire(&unique_name("slow_ping"), NEVER).await, SlowPings::default());
+    guard.set_instrumentation(pings.hook());
+    let watched = guard.keep_alive(SlowPings::INTERVAL).await.unwrap();
+    until("a ping right after a slow ping", || pings.has_skipped_pause()).await;
+    watched.into_guard().await.release().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_slow_ping_does_not_postpone_the_next_ping_of_keep_alive_while() {
+    let (mut conn, pings) = (connect().await, SlowPings::default());
+    conn.set_instrumentation(pings.hook());
+    conn.keep_alive_while(SlowPings::INTERVAL, async |watch| {
+        until("a ping right after a slow ping", || pings.has_skipped_pause()).await;
+        assert!(!watch.is_lost());
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -27,7 +27,7 @@ use crate::{
     error::guard::KeepAliveError,
     lock::{
         owned::Owned,
-        watch::{SHORTEST_INTERVAL, Watch, watch_guard},
+        watch::{Watch, watch_guard},
     },
     name::{LockName, names::Names},
     section::{kill::kill_own, queries::ping},
@@ -88,7 +88,7 @@ pub(crate) async fn keep_alive<G: Watchable>(
     let notified = loss.clone();
     watch.on_loss(Box::new(move || notified.notify_waiters()));
     let (stop_sender, stop_receiver) = oneshot::channel();
-    let task = tokio::spawn(ping_until_stopped(guard, watch.clone(), interval.max(SHORTEST_INTERVAL), stop_receiver));
+    let task = tokio::spawn(ping_until_stopped(guard, watch.clone(), interval, stop_receiver));
     Ok(WatchedGuard { watch, loss, names, connection_id, stop_sender, task })
 }
 
@@ -105,7 +105,7 @@ async fn ping_until_stopped<G: Watchable>(
     let mark_lost_on_drop = scopeguard::guard(watch.clone(), |watch| watch.mark_lost());
     let mut is_stopped = false;
     while ping_once(&mut guard, &watch).await {
-        if timeout(interval, &mut stop_receiver).await.is_ok() {
+        if timeout(watch.time_until_next_ping(interval), &mut stop_receiver).await.is_ok() {
             is_stopped = true;
             if !watch.is_lost() {
                 scopeguard::ScopeGuard::into_inner(mark_lost_on_drop);
@@ -221,7 +221,7 @@ where
     C: AnyConnection,
 {
     let computed = Notify::new();
-    let mut pings = pin!(ping_until(watch, conn, interval.max(SHORTEST_INTERVAL), &computed));
+    let mut pings = pin!(ping_until(watch, conn, interval, &computed));
     let mut compute = pin!(catch_panic(compute));
     let value = poll_fn(|cx| {
         let _ = pings.as_mut().poll(cx);
@@ -252,7 +252,7 @@ async fn ping_until<C: AnyConnection>(watch: &Watch, conn: &mut C, interval: Dur
             }
             return;
         }
-        is_computed = timeout(interval, computed.notified()).await.is_ok();
+        is_computed = timeout(watch.time_until_next_ping(interval), computed.notified()).await.is_ok();
         // The lock may count as lost because no ping succeeded for too long, and the computation may already have seen
         // the loss. In that case, run the loop once more, so that the code above kills the session.
         if is_computed && !watch.is_lost() {

@@ -5,7 +5,8 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
-    time::Instant,
+    thread,
+    time::{Duration, Instant},
 };
 
 use diesel::connection::{Connection, Instrumentation, InstrumentationEvent};
@@ -52,6 +53,42 @@ impl Interruptions {
         if !self.was_interrupted.load(Ordering::Relaxed) {
             skip("a `KILL QUERY` that hits a short statement");
         }
+    }
+}
+
+/// Detects whether a ping loop counts its interval from the sending of a ping, rather than from the response.
+///
+/// The hook makes each ping take a whole interval, so the next ping is already due when the response arrives. A loop
+/// that counts from the response always pauses for another interval. A busy machine can only lengthen a pause, so a
+/// test can wait for the first short one.
+#[derive(Default)]
+pub struct SlowPings {
+    has_skipped_pause: Arc<AtomicBool>,
+}
+
+impl SlowPings {
+    /// The ping interval that the test must use.
+    pub const INTERVAL: Duration = Duration::from_millis(200);
+
+    pub fn hook(&self) -> impl Instrumentation + use<> {
+        let has_skipped_pause = Arc::clone(&self.has_skipped_pause);
+        let (mut statements, mut delay_ended) = (0, Instant::now());
+        before_each_statement(move |_| {
+            statements += 1;
+            // A guard's first two statements, the query of `wait_timeout` and the first ping, never follow a pause.
+            if statements > 2 && delay_ended.elapsed() < Self::INTERVAL {
+                has_skipped_pause.store(true, Ordering::Relaxed);
+            }
+            if !has_skipped_pause.load(Ordering::Relaxed) {
+                thread::sleep(Self::INTERVAL);
+            }
+            delay_ended = Instant::now();
+        })
+    }
+
+    /// Returns whether a ping has followed a slow ping's response by less than the interval.
+    pub fn has_skipped_pause(&self) -> bool {
+        self.has_skipped_pause.load(Ordering::Relaxed)
     }
 }
 
