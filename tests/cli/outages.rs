@@ -1,5 +1,10 @@
 //! Tests `named-lock run` with a server that stalls, is read-only, or is being backed up.
 
+use std::{
+    thread::sleep,
+    time::{Duration, Instant},
+};
+
 use diesel::{Connection, connection::SimpleConnection};
 use diesel_named_lock::leadership::LeaderElection;
 use rustix::process::Signal;
@@ -8,6 +13,7 @@ use testkit::{
     clusters::{WITHOUT_INNODB, start},
     common::*,
     database::Database,
+    interrupting::InterruptingProxy,
     program::Program,
 };
 
@@ -40,6 +46,41 @@ fn a_waiting_run_reports_the_holder_again_after_a_failed_lookup() {
     run.stderr.wait_for("could not determine its holder");
     root.batch_execute("ALTER USER app ACCOUNT UNLOCK").unwrap();
     wait_until("another report", || run.stderr.to_string().lines().last().unwrap().contains("held for"));
+}
+
+/// While its server is down, ProxySQL accepts a login, and then fails the query with which the driver reads the
+/// server's settings. Our own proxy imitates that, because neither Debian 12 nor conda-forge offers ProxySQL.
+#[test]
+fn a_run_with_a_timeout_retries_if_proxysql_cannot_reach_its_server() {
+    const SYNTAX_ERROR: u16 = 1064;
+    let proxy = InterruptingProxy::to(server().tcp_url());
+    let status_after = |error| {
+        proxy.fail_with(error, "@@max_allowed_packet");
+        let ended = finish(tool_at(proxy.url(), &["run", &unique_name("proxysql"), "-w", "1h", "true"]));
+        assert_eq!(proxy.interrupted(), 1, "{ended:?}");
+        ended.status
+    };
+    assert_eq!([2002, 9001, 9002, SYNTAX_ERROR].map(status_after), [0, 0, 0, 69]);
+}
+
+#[test]
+fn a_slow_ping_does_not_postpone_the_next_ping() {
+    let (proxy, name) = (InterruptingProxy::to(server().tcp_url()), unique_name("slow_ping"));
+    let arguments = ["run", &name, "-w", "1h", "--idle-limit", "1h", "-c", "echo ran; exec cat"];
+    let mut run = Program::start(&mut tool_at(proxy.url(), &arguments));
+    run.stdout.wait_for("ran");
+    let (ping, interval) = ("IS_USED_LOCK", Duration::from_secs(1));
+    // A busy machine may delay a ping, so try until one is prompt.
+    wait_until("a ping right after a slow ping", || {
+        proxy.withhold(ping);
+        sleep(interval);
+        let resumed = Instant::now();
+        // This lets the withheld ping through, and makes the proxy count the next one, which the run then retries.
+        proxy.interrupt(1, ping);
+        wait_until("the next ping", || proxy.interrupted() == 1);
+        resumed.elapsed() < interval
+    });
+    assert_eq!(run.finish().status, 0, "{}", run.stderr);
 }
 
 #[test]
@@ -136,11 +177,6 @@ fn runs_and_leaders_work_on_a_server_without_innodb() {
 
 /// These tests sleep, because the behaviour under test depends on how long a stall or a wait lasts.
 mod slow {
-    use std::{
-        thread::sleep,
-        time::{Duration, Instant},
-    };
-
     use testkit::{
         clusters::{signal, wait_until_waiting_on},
         proxy::Proxy,

@@ -11,7 +11,7 @@ use diesel_async::AsyncMysqlConnection;
 use diesel_named_lock::{LockName, nonblocking::NamedLockExt};
 use tokio::{
     sync::{Notify, oneshot, watch},
-    time::{Instant, timeout, timeout_at},
+    time::{Instant, timeout_at},
 };
 
 use super::{command::Variables, options::RunOptions, sql, supervise::supervise, watchdog::Phase};
@@ -63,7 +63,10 @@ impl Heartbeat<'_> {
             status
         };
         let pings = async {
-            while timeout(MAX_INTERVAL.min(self.idle_limit / 6), ended.notified()).await.is_err() {
+            let interval = MAX_INTERVAL.min(self.idle_limit / 6);
+            // Count the interval from when the last check was sent, as the deadline in `confirm` does. Otherwise a slow
+            // response would leave the next check less time to succeed.
+            while timeout_at(confirmed + interval, ended.notified()).await.is_err() {
                 let Some(sent) = self.confirm(conn, confirmed).await else {
                     // Report the loss, with a deadline for killing the command. If only the network is down, the server
                     // keeps the lock for the whole idle limit, so the command ends before the lock is free.

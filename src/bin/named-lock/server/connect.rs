@@ -34,8 +34,10 @@ pub const RESPONSE_LIMIT: Duration = Duration::from_secs(10);
 const MAX_JITTER: Duration = Duration::from_secs(2);
 
 /// The error numbers of a server that is full (1040, 1203, 1226), not ready (1047), in offline mode (3032, 6400, 6401),
-/// or shutting down (1053, 1317, 1927). MySQL Router sends 2003 if it can't reach its server.
-const TRANSIENT_ERRORS: [u16; 11] = [1040, 1203, 1226, 1047, 3032, 6400, 6401, 1053, 1317, 1927, 2003];
+/// or shutting down (1053, 1317, 1927). If a proxy can't reach its server, MySQL Router sends 2003, and ProxySQL sends
+/// 2002, 9001 or 9002.
+const TRANSIENT_ERRORS: [u16; 14] =
+    [1040, 1203, 1226, 1047, 3032, 6400, 6401, 1053, 1317, 1927, 2003, 2002, 9001, 9002];
 
 /// The error numbers for "access denied". The server sends them for a wrong password, and also for an unencrypted login
 /// to an account that requires encryption.
