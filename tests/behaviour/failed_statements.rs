@@ -75,10 +75,11 @@ fn fail_without_sql_error(conn: &mut Pooled) -> QueryResult<f64> {
 /// Runs the query `fail` in a section, once with each of the `methods`, and checks the result with `is_expected`. After
 /// each section, asserts that the same session can execute the failed statement again.
 fn assert_cache_is_cleared(methods: &'static [Method], fail: Query, is_expected: fn(QueryResult<f64>) -> bool) {
-    assert_no_hang(move || {
+    assert_no_round_hangs(move |progress| {
         let (lock, pool) = (lock(), pool_of_one());
         let session = id(&mut pool.get().unwrap());
         for method in methods {
+            progress.report();
             assert!(is_expected(method(&lock, &pool, fail)));
             assert_eq!(succeeding_query(&mut pool.get().unwrap()), Ok(1.0));
             assert_eq!(method(&lock, &pool, succeeding_query), Ok(1.0));
@@ -115,10 +116,11 @@ fn the_next_section_clears_the_cache_after_a_failure_and_a_caught_panic() {
 
 #[test]
 fn the_next_section_clears_the_cache_after_a_failure_between_two_sections() {
-    assert_no_hang(|| {
+    assert_no_round_hangs(|progress| {
         let (lock, pool) = (lock(), pool_of_one());
         assert_eq!(lock.run(&mut pool.get().unwrap(), succeeding_query), Ok(1.0));
         for method in FALLIBLE_METHODS.iter().chain(&OTHER_METHODS) {
+            progress.report();
             assert!(failing_query(&mut pool.get().unwrap()).is_err());
             assert_eq!(method(&lock, &pool, succeeding_query), Ok(1.0));
         }
@@ -169,11 +171,12 @@ diesel::table! { orders { id -> Integer } }
 
 /// Inserts the ids 1, 1, 2 and 3, each in a section that handles a duplicate key.
 fn assert_only_the_duplicate_is_refused(insert: fn(&mut DbConnection, i32) -> QueryResult<usize>) {
-    assert_no_hang(move || {
+    assert_no_round_hangs(move |progress| {
         let (database, lock) = (database(), lock());
         let mut conn = database.connect();
         conn.batch_execute("CREATE TABLE orders (id INT PRIMARY KEY)").unwrap();
         let inserted = [1, 1, 2, 3].map(|id| {
+            progress.report();
             lock.run(&mut conn, |conn| match insert(conn, id) {
                 Err(DatabaseError(UniqueViolation, _)) => Ok(0),
                 inserted => inserted,
@@ -259,8 +262,9 @@ fn hand_off_between(is_grouped: bool, queries: &[Query]) -> (Vec<QueryResult<f64
 
 #[test]
 fn the_cache_is_cleared_before_a_hand_off() {
-    assert_no_hang(|| {
+    assert_no_round_hangs(|progress| {
         for is_grouped in [false, true] {
+            progress.report();
             let (results, _) =
                 hand_off_between(is_grouped, &[failing_query, succeeding_query, handle_failure, succeeding_query]);
             assert!(matches!(results[..], [Err(DatabaseError(..)), Ok(1.0), Ok(0.0), Ok(1.0)]), "{results:?}");
@@ -347,13 +351,14 @@ fn an_application_hook_is_kept_and_makes_every_error_clear_the_cache() {
     // Diesel's default hook applies to the whole process. The thread-local flag ensures that the connections of other
     // tests don't get this hook.
     set_default_instrumentation(|| WANTS_DEFAULT_HOOK.get().then(|| Box::new(application_hook) as _)).unwrap();
-    assert_no_hang(|| {
+    assert_no_round_hangs(|progress| {
         let (lock, mut before, mut after) = (lock(), connect(), connect());
         before.set_instrumentation(application_hook);
         assert_eq!(lock.run(&mut after, succeeding_query), Ok(1.0));
         after.set_instrumentation(application_hook);
         WANTS_DEFAULT_HOOK.set(true);
         for mut conn in [before, after, connect()] {
+            progress.report();
             assert!(lock.run(&mut conn, failing_query).is_err());
             assert_eq!(SEEN_FAILURES.take(), 1);
             assert_eq!(lock.run(&mut conn, succeeding_query), Ok(1.0));
@@ -382,7 +387,7 @@ fn lock_member(conn: &mut DbConnection, email: &str) -> QueryResult<Vec<i32>> {
 
 #[test]
 fn a_default_pool_stays_usable_through_200_row_deadlocks_and_row_lock_timeouts() {
-    assert_no_hang(|| {
+    assert_no_round_hangs(|progress| {
         let database = database();
         let rows = Vec::from_iter((0..200).map(|id| format!("({id}, '{id}@example.org', 0)"))).join(", ");
         let table = "CREATE TABLE members (id INT PRIMARY KEY, email VARCHAR(50), visits INT, KEY (email))";
@@ -391,7 +396,7 @@ fn a_default_pool_stays_usable_through_200_row_deadlocks_and_row_lock_timeouts()
         thread::scope(|scope| {
             for client in 0..10 {
                 let (database, pool) = (&database, &pool);
-                scope.spawn(move || provoke_20_conflicts(database, pool, 20 * client));
+                scope.spawn(move || provoke_20_conflicts(database, pool, 20 * client, progress));
             }
         });
     });
@@ -399,10 +404,11 @@ fn a_default_pool_stays_usable_through_200_row_deadlocks_and_row_lock_timeouts()
 
 /// Provokes ten row deadlocks and ten row lock timeouts inside sections, and checks that the next section works after
 /// each one. Each call uses its own lock name, and only the 20 rows of `members` whose ids start at `first`.
-fn provoke_20_conflicts(database: &Database, pool: &Pool<Manager>, first: i32) {
+fn provoke_20_conflicts(database: &Database, pool: &Pool<Manager>, first: i32, progress: &Progress) {
     let (name, mut rival) = (LockName::new(unique_name("members")).unwrap(), database.connect());
     let [ours, theirs] = [first, first + 1].map(|id| format!("{id}@example.org"));
     for is_deadlock in [true, false].repeat(10) {
+        progress.report();
         // In a deadlock, the server rolls back the transaction that has changed fewer rows. The rival changes ten rows,
         // so that the section is the victim.
         rival.batch_execute("BEGIN").unwrap();

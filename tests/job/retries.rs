@@ -92,10 +92,11 @@ fn the_status_has_the_last_success_and_the_failures_since() {
 
 #[test]
 fn a_retry_can_execute_the_cached_statement_that_has_failed() {
-    assert_no_hang(|| {
+    assert_no_round_hangs(|progress| {
         let database = database_with_ledger();
         let mut conn = database.connect();
         for job in [job("unrecorded"), job("recorded").once_for(1)] {
+            progress.report();
             assert!(job.run(&mut conn, failing_query).is_err());
             assert_eq!(job.run(&mut conn, succeeding_query), Ok(JobOutcome::Ran(1.0)));
         }

@@ -27,15 +27,35 @@ pub fn succeeding_query(conn: &mut impl LoadConnection<Backend = Db>) -> QueryRe
     diesel::select(exp(0.0)).get_result(conn)
 }
 
-/// Runs `test` on another thread, and panics if it doesn't finish within [`PATIENCE`].
+/// Runs `test` on another thread, and panics if it doesn't finish within [`PATIENCE`]. For a test with a loop, use
+/// [`assert_no_round_hangs`].
 pub fn assert_no_hang(test: impl FnOnce() + Send + 'static) {
+    assert_no_round_hangs(|_| test());
+}
+
+/// Like [`assert_no_hang`], but restarts the time limit whenever `test` reports progress. On a busy machine, the rounds
+/// of a loop may together take longer than [`PATIENCE`], although none of them hangs.
+pub fn assert_no_round_hangs(test: impl FnOnce(&Progress) + Send + 'static) {
     // Start the server first, so that its startup doesn't count against the time limit.
     server();
-    let (running, ended) = mpsc::channel::<()>();
-    let thread = thread::spawn(move || {
-        let _running = running;
-        test();
-    });
-    assert_eq!(ended.recv_timeout(PATIENCE), Err(RecvTimeoutError::Disconnected), "the test hangs");
+    let (sender, reports) = mpsc::channel();
+    let thread = thread::spawn(move || test(&Progress(sender)));
+    loop {
+        match reports.recv_timeout(PATIENCE) {
+            Ok(()) => {}
+            Err(RecvTimeoutError::Disconnected) => break,
+            Err(RecvTimeoutError::Timeout) => panic!("the test hangs: no progress for {PATIENCE:?}"),
+        }
+    }
     thread.join().unwrap_or_else(|panic| resume_unwind(panic));
+}
+
+/// A handle with which a test's threads restart the time limit of [`assert_no_round_hangs`].
+pub struct Progress(mpsc::Sender<()>);
+
+impl Progress {
+    pub fn report(&self) {
+        // The receiver is gone if the test has already timed out.
+        let _ = self.0.send(());
+    }
 }
