@@ -11,7 +11,7 @@ use super::{
     committing::Committing,
     database_lock,
     error::MigrationError,
-    sql::{applied_versions, settings::Settings},
+    sql::{applied_versions, can_read_versions, settings::Settings},
 };
 use crate::{
     driver::{
@@ -41,7 +41,7 @@ pub(super) fn is_up_to_date<C: AnyConnection>(conn: &mut C, source: &impl Migrat
     }
     // Check that the table exists without preparing a statement. If the database was dropped and created again,
     // ProxySQL may still have our prepared query in its cache, and disconnects when it can't prepare that query again.
-    if conn.batch_execute("SELECT 1 FROM __diesel_schema_migrations LIMIT 0").is_err() {
+    if !ready(can_read_versions::<Blocking, C>(conn)) {
         return false;
     }
     let (Ok(wanted), Ok(applied)) = (source.migrations(), ready(applied_versions::<Blocking, C>(conn))) else {

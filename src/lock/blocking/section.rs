@@ -148,7 +148,7 @@ impl<P: BlockingAccess> ActiveSection<P> {
 
     /// Raises the section's idle limit to `limit`, but never beyond the session's original timeouts.
     #[cfg(feature = "migrations")]
-    pub(crate) fn raise_idle_limit(&mut self, limit: crate::IdleLimit) -> QueryResult<()> {
+    pub(crate) fn raise_idle_limit(&mut self, limit: crate::session::IdleLimit) -> QueryResult<()> {
         let (conn, tracker) = &mut *self.guarded;
         ready(tracker.raise_idle_limit::<Blocking, _>(conn.connection(), limit))
     }

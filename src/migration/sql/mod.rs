@@ -24,6 +24,11 @@ pub(crate) async fn current_database<D: Driver<C>, C>(conn: &mut C) -> Result<Op
     Ok(names.into_iter().flatten().next().map(|name| String::from_utf8_lossy(&name).into_owned()))
 }
 
+/// Returns whether Diesel's table of migrations exists and is readable. The query is sent as text.
+pub(crate) async fn can_read_versions<D: Driver<C>, C>(conn: &mut C) -> bool {
+    D::batch(conn, "SELECT 1 FROM __diesel_schema_migrations LIMIT 0").await.is_ok()
+}
+
 /// Returns the migration versions that Diesel has recorded. Unlike Diesel's harness, this function creates no table, so
 /// it needs no lock.
 pub(crate) async fn applied_versions<D: Driver<C>, C>(conn: &mut C) -> QueryResult<Vec<MigrationVersion<'static>>> {
