@@ -59,7 +59,9 @@ fn a_run_with_a_timeout_waits_for_a_member_that_has_failed_out_of_its_group() {
     }
     let [healthy, failing] = start_group(Mode::MultiPrimary);
     connect_to(&healthy).batch_execute(CREATE_ACCOUNT).unwrap();
+    // Connect first, because the switch to offline mode may close a connection that is still logging in.
+    let mut administrator = connect_to(&failing);
     make_fail(&failing, &healthy);
-    wait_until("offline mode", || number(&mut connect_to(&failing), "SELECT @@offline_mode AS number") == Some(1));
+    wait_until("offline mode", || number(&mut administrator, "SELECT @@offline_mode AS number") == Some(1));
     assert_run_waits_until_online(&failing);
 }
