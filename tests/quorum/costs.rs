@@ -1,5 +1,7 @@
 //! Tests how many round trips and temporary tables a section needs, according to the servers' status counters.
 
+use std::time::{Duration, Instant};
+
 use diesel::r2d2::{Builder, Pool};
 use diesel_named_lock::{
     IdleLimit,
@@ -11,6 +13,9 @@ use testkit::{
 };
 
 use crate::fixture::*;
+
+/// If acquiring the lock takes this long, the quorum reads the home's settings again, which adds a round trip.
+const SERVER_INFO_TTL: Duration = Duration::from_secs(1);
 
 /// The first round trip is the pool's connection test. The other five read the server's identity, set the idle limit,
 /// acquire the lock, release the lock, and restore the timeouts.
@@ -58,8 +63,13 @@ fn assert_round_trips(expected: i64, builder: impl Fn() -> Builder<Manager>, res
         pools.each_ref().map(|pool| statement_counts(&mut pool.get().unwrap()))
     };
     section();
-    let [first, second] = [read_counts(), read_counts()];
-    section();
+    let [mut first, mut second] = Default::default();
+    wait_until("a section that the machine's load does not delay", || {
+        [first, second] = [read_counts(), read_counts()];
+        let start = Instant::now();
+        section();
+        start.elapsed() < SERVER_INFO_TTL
+    });
     let third = read_counts();
     for node in 0..NAMES.len() {
         // Reading the counters also increases them. Subtract that overhead, which is `second - first`.
