@@ -177,8 +177,12 @@ fn an_idle_limit_frees_the_lock_of_a_holder_partitioned_during_a_response() {
             thread::scope(|scope| {
                 scope.spawn(|| {
                     wait_until_waiting(own_id);
-                    cut_off();
+                    network.partition();
                     release_lock(&mut elsewhere.conn, &pause);
+                    // A busy server may need seconds to build the first row, which don't count towards the idle limit.
+                    // So start the waiter's clock only once the response has begun.
+                    network.until_withheld();
+                    cut_off();
                 });
                 // The query returns three rows of 15 MB. Its `GET_LOCK` delays the response until the partition has
                 // begun.
