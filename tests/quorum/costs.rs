@@ -8,7 +8,7 @@ use diesel_named_lock::{
     quorum::{Quorum, QuorumError},
 };
 use testkit::{
-    common::{AMPLE_TIME, Manager, PATIENCE, unique_name, wait_until},
+    common::{AMPLE_TIME, Manager, PATIENCE, unique_name, wait_for_some, wait_until},
     round_trips::{session_status, statement_counts},
 };
 
@@ -63,12 +63,11 @@ fn assert_round_trips(expected: i64, builder: impl Fn() -> Builder<Manager>, res
         pools.each_ref().map(|pool| statement_counts(&mut pool.get().unwrap()))
     };
     section();
-    let [mut first, mut second] = Default::default();
-    wait_until("a section that the machine's load does not delay", || {
-        [first, second] = [read_counts(), read_counts()];
+    let [first, second] = wait_for_some("a section that the machine's load does not delay", || {
+        let before = [read_counts(), read_counts()];
         let start = Instant::now();
         section();
-        start.elapsed() < SERVER_INFO_TTL
+        (start.elapsed() < SERVER_INFO_TTL).then_some(before)
     });
     let third = read_counts();
     for node in 0..NAMES.len() {
