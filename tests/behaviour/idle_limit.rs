@@ -179,8 +179,8 @@ fn an_idle_limit_frees_the_lock_of_a_holder_partitioned_during_a_response() {
                     wait_until_waiting(own_id);
                     network.partition();
                     release_lock(&mut elsewhere.conn, &pause);
-                    // A busy server may need seconds to build the first row, which don't count towards the idle limit.
-                    // So start the waiter's clock only once the response has begun.
+                    // A busy server may need seconds to build the first row, and the idle limit doesn't run meanwhile.
+                    // `cut_off` also starts the waiter's clock, so call it only once the response has begun.
                     network.until_withheld();
                     cut_off();
                 });
