@@ -3,7 +3,7 @@
 # applications in tests/compat/floors, which get the crate from the last commit. tests/run sources this file.
 
 test_floors() {
-    local server floors=$target/floors shop_suites=(behaviour fence job migration operator)
+    local server floors=$target/floors shop_suites=(behaviour fence job migration operator timeouts)
     [ -z "$ci" ] || shop_suites=("${ci_floor_suites[@]}")
     pkg-config --exists sqlite3 || install_packages "SQLite, for an application with two backends" libsqlite3-dev
     rm -rf "$floors"/{async,clone,shop} && mkdir -p "$floors"

@@ -4,7 +4,7 @@
 
 # These suites can run on any server that is given by URL, except for the tests in `private_server_tests`, which start
 # their own.
-portable_suites=(behaviour nonblocking pool permits job fence leadership migration)
+portable_suites=(behaviour nonblocking pool permits job fence leadership migration timeouts)
 private_server_tests=(
     a_commit_before_the_job_that_fails a_server_that_prepares_no_more a_session_that_did_not_respond after_a_crash
     after_a_timeout_with_a_part_of_a_second another_server if_no_connection_can_be_opened on_a_server_without_autocommit
@@ -21,27 +21,31 @@ expensive_tests=(
 # on the main servers, and --all-servers on the other releases.
 release_tests=(special_servers::)
 slow_suites=(examples torture quorum cli nonblocking faults job behaviour)
+# This suite allows a timeout to be only 50 ms late, so it runs before the other suites of its stage, on one server at a
+# time.
+solo_suite=timeouts
 
 # For the other server releases, the MariaDB backend, the bundled client and the oldest dependencies, --ci runs only the
 # tests whose results can differ there. The four lists below name them. --release also runs the rest.
 #
 # Another server release may reject our SQL, or differ in how it waits, fails and lists locks. Each entry is a suite,
-# followed by the modules that send its feature's statements. The other modules test what the client does with the
-# results.
+# followed by patterns for the tests that send its feature's statements. The other tests check what the client does with
+# the results.
 ci_release_tests=(
     "behaviour facts:: waiting:: interrupted:: names:: several:: session_settings:: errors::"
     "cli outages:: authentication:: challenges::" "fence tokens:: checks::"
     "job keys:: periods:: maintenance::" "leadership terms::" "migration own_tables:: upgrade:: restored::"
     "operator listing:: report:: privileges::" "permits holders:: shared::" "quorum costs::"
+    "timeouts timeout"
 )
 # A Diesel backend binds values, reads rows and maps errors, in both the blocking and the async driver. Jobs also use
 # time values, and migrations have separate functions for each backend.
-ci_backend_suites=(behaviour nonblocking job migration)
+ci_backend_suites=(behaviour nonblocking job migration timeouts)
 # Client libraries differ in their behaviour after a failed or interrupted statement, and in how they run batches.
-ci_client_suites=(behaviour migration)
-# These suites run on the oldest dependencies. `behaviour` covers the crate's use of Diesel's internal state,
-# `migration` covers Diesel's migration harness, and `job` reads time values, which old versions misread.
-ci_floor_suites=(behaviour job migration)
+ci_client_suites=(behaviour migration timeouts)
+# These suites run on the oldest dependencies. `behaviour` covers the crate's use of Diesel's internal state, `timeouts`
+# covers waits, `migration` covers Diesel's migration harness, and `job` reads time values, which old versions misread.
+ci_floor_suites=(behaviour job migration timeouts)
 
 # Cargo commands always select both packages. Another selection would enable other features, and so rebuild the
 # dependencies.
@@ -53,6 +57,7 @@ client=
 application=
 newest=
 planned=()
+planned_solo=()
 
 # Builds the named suites with the client library $client, and stores their names in the array `built`.
 build() {
@@ -74,7 +79,13 @@ plan() {
         title=$(<"$logs/$server.version")
         title=${title%%[-$'\n']*}${client:+ with the $client libmysqlclient}${TEST_BACKEND:+ with the $TEST_BACKEND backend}${application:+ on the floors of $application}${newest:+ with the newest dependencies}
     fi
-    for suite in "${@:3}"; do [ -z "$suite" ] || planned+=("$server|$title|$suite|$options"); done
+    for suite in "${@:3}"; do
+        case $suite in
+            "") ;;
+            "$solo_suite") planned_solo+=("$server|$title|$suite|$options") ;;
+            *) planned+=("$server|$title|$suite|$options") ;;
+        esac
+    done
 }
 
 # Queues the tests for $1, a server release other than the two main ones.
@@ -104,10 +115,11 @@ run_suites() {
     finish_suites
 }
 
-# Starts workers that run the queued suites in the background. A worker claims a suite by creating a folder, which only
-# one worker can do.
+# Runs `solo_suite` if it is queued, and then starts workers that run the other queued suites in the background. A
+# worker claims a suite by creating a folder, which only one worker can do.
 start_suites() {
-    local worker index claims
+    local entry worker index claims
+    for entry in "${planned_solo[@]}"; do run_suite "$entry"; done
     claims=$(mktemp -d "$logs/claims.XXXXXX")
     running=()
     # Job control puts each worker in its own process group, so that an interrupted run can kill the worker together
@@ -127,7 +139,7 @@ finish_suites() {
     local worker
     for worker in "${running[@]}"; do wait "$worker"; done
     trap - EXIT
-    planned=()
+    planned=() planned_solo=()
 }
 
 run_suite() {
