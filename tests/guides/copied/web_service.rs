@@ -15,7 +15,7 @@ pub fn book(locks: &Locks, room: i64, starts: i64, ends: i64) -> (u16, &'static 
     let booked = locks.with_named_lock_transaction(format!("hotel:room:{room}"), Duration::from_secs(5), |conn| {
         let overlaps = bookings::room.eq(room).and(bookings::starts.lt(ends)).and(bookings::ends.gt(starts));
         if bookings::table.filter(overlaps).count().get_result::<i64>(conn)? > 0 {
-            return Ok((409, "taken"));
+            return Ok((409, "taken")); // `Ok` commits, so a refusal after a write must return `Err`.
         }
         let booking = (bookings::room.eq(room), bookings::starts.eq(starts), bookings::ends.eq(ends));
         diesel::insert_into(bookings::table).values(booking).execute(conn)?;
