@@ -274,6 +274,9 @@ pub enum NamedLockError {
     /// The closure replaced the section's connection with a different connection. If the original session still held
     /// the lock, the crate tried to kill that session. However, the crate does not kill the session if an outer section
     /// has yet to release the lock. The fields `ended` and `source` report the outcome.
+    ///
+    /// A [proxy](crate::docs::servers_and_proxies#proxies) can also cause this error, by moving the connection to
+    /// another session. The closure may then have written without its lock.
     #[error(
         "closure under named lock `{name}` replaced its connection: the lock was acquired on connection {expected}, but \
          this is connection {found}; {}; \

@@ -198,8 +198,9 @@ pub fn named_locks<C: AnyConnection>(conn: &mut C) -> Result<NamedLocks, Operato
 /// The report describes one server, as one session sees it at this moment. A server that is a primary today may be a
 /// replica tomorrow.
 ///
-/// The checks can't detect a proxy that gives every client a dedicated server connection and does not identify itself.
-/// Nor can they detect a firewall that drops idle connections.
+/// A clean report does not prove a proxy safe. The checks detect a proxy only if they recognise the product, or if
+/// they see their session or server change. They did not recognise ProxySQL 2.7.1. Nor can they detect a firewall that
+/// drops idle connections.
 ///
 /// ```no_run
 /// # use diesel::{MysqlConnection, QueryResult};

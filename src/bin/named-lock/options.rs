@@ -79,7 +79,8 @@ pub struct ListOptions {
 /// Checks whether named locks are safe on this server
 ///
 /// The checks include whether the server is a replica, is a node of a cluster, or is behind a proxy. They change
-/// nothing on the server. You can use this command as a monitoring check, or as a step of a deployment.
+/// nothing on the server. You can use this command as a monitoring check, or as a step of a deployment. A clean report
+/// does not prove a proxy safe.
 #[derive(Args)]
 #[command(after_help = exit_status::DOCTOR_HELP)]
 pub struct DoctorOptions {
