@@ -9,7 +9,7 @@ use diesel_named_lock::{LockName, NamedLock, NamedLockError, NamedLockExt};
 use test_server::Server;
 
 use sql::{coalesce, get_lock, is_used_lock, release_lock};
-use testkit::backend::DbConnection;
+use testkit::{backend::DbConnection, round_trips::warm_up};
 
 mod sql {
     use diesel::{declare_sql_function, sql_types::*};
@@ -29,10 +29,10 @@ fn connect() -> DbConnection {
     DbConnection::establish(Server::shared().url()).expect("a connection to the test server")
 }
 
-/// Counts the allocations of the second call to `work`. The first call only prepares the statements.
+/// Counts the allocations of `work` on a warm connection.
 fn allocations(work: impl Fn(&mut DbConnection)) -> u64 {
     let mut conn = connect();
-    work(&mut conn);
+    warm_up(|| work(&mut conn));
     allocation_counter::measure(|| work(&mut conn)).count_total
 }
 

@@ -71,12 +71,16 @@ impl<C: AnyConnection> Driver<C> for Blocking {
         cache::clear(conn);
     }
 
-    fn prepare_for_section(conn: &mut C) {
-        match hook::has_failed(conn) {
-            Some(true) => cache::clear(conn),
-            Some(false) => {}
-            None => hook::install(conn),
+    fn prepare_for_section(conn: &mut C) -> bool {
+        let Some(has_failed) = hook::has_failed(conn) else { return hook::install(conn) };
+        if has_failed {
+            cache::clear(conn);
         }
+        false
+    }
+
+    fn after_first_acquire(conn: &mut C) {
+        cache::clear_after_first_acquire(conn);
     }
 
     async fn batch(conn: &mut C, sql: &str) -> QueryResult<()> {

@@ -108,7 +108,15 @@ pub(crate) trait Driver<C> {
     fn clear_cache(_conn: &mut C) {}
 
     /// Clears the statement cache if a statement has failed since the last section, and starts to watch for failures.
-    fn prepare_for_section(_conn: &mut C) {}
+    ///
+    /// Returns `true` if the driver has only now started to watch. In that case, try to acquire the locks and then call
+    /// [`after_first_acquire`](Self::after_first_acquire), before any code of the application can use the connection.
+    fn prepare_for_section(_conn: &mut C) -> bool {
+        false
+    }
+
+    /// Clears the statement cache, in case a statement failed before the driver started to watch for failures.
+    fn after_first_acquire(_conn: &mut C) {}
 
     /// Executes `sql` as plain text. Use this for statements that can't be prepared.
     async fn batch(conn: &mut C, sql: &str) -> QueryResult<()>;

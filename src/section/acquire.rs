@@ -13,7 +13,7 @@ use super::{
     waiting::{timed_out, wait_for_lock},
 };
 use crate::{
-    driver::{Driver, out_of_sync::OutOfSync},
+    driver::{Driver, out_of_sync::OutOfSync, retry::query_with_retry},
     error::NamedLockError,
     name::{
         LockName,
@@ -22,6 +22,7 @@ use crate::{
     session::{ConnectionId, IdleLimit},
     statement::{
         acquire::Response,
+        holder::{WhoHolds, WhoHoldsAtAcquire},
         release::{self, ReleaseLock},
         several::MAX_BATCH,
     },
@@ -87,8 +88,12 @@ impl LockTracker {
             Err(NamedLockError::OpenTransaction { depth, .. }) if request.reentrant => self.outer_depth = depth,
             checked => checked?,
         }
-        D::prepare_for_section(conn);
-        let Err(error) = self.acquire_all::<D, C>(conn, request).await else { return Ok(()) };
+        let is_first = D::prepare_for_section(conn);
+        let acquired = self.acquire_all::<D, C>(conn, request).await;
+        if is_first {
+            D::after_first_acquire(conn);
+        }
+        let Err(error) = acquired else { return Ok(()) };
         if !self.killed && matches!(&error, NamedLockError::Broken { source, .. } if OutOfSync::is(source)) {
             // The connection is out of sync, so every further query would only run into its time limit.
             self.kill::<D, C>(conn).await;
@@ -219,7 +224,7 @@ impl LockTracker {
         conn: &mut C,
         index: usize,
     ) -> Result<bool, NamedLockError> {
-        match who_holds::<D, C>(conn, self.name(index)).await {
+        match query_with_retry::<D, C, _>(conn, &WhoHoldsAtAcquire(WhoHolds { name: self.name(index) })).await {
             Ok(ownership) => {
                 self.was_not_held = !ownership.is_own_session();
                 self.check_session::<D, C>(conn, index, ownership.own_session).map(|()| ownership.is_own_session())

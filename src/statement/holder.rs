@@ -65,6 +65,33 @@ impl Statement for WhoHolds<'_> {
     }
 }
 
+/// The same query as [`WhoHolds`], but with a separate entry in the statement cache.
+///
+/// A re-entrant acquire may send no other statement. `driver::cache` needs a connection's first acquire to add a
+/// statement to the cache, but `WhoHolds` may already be cached by then.
+pub(crate) struct WhoHoldsAtAcquire<'a>(pub(crate) WhoHolds<'a>);
+
+impl<DB: NamedLockBackend> QueryFragment<DB> for WhoHoldsAtAcquire<'_> {
+    fn walk_ast<'b>(&'b self, out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
+        self.0.walk_ast(out)
+    }
+}
+
+impl Query for WhoHoldsAtAcquire<'_> {
+    type SqlType = <WhoHolds<'static> as Query>::SqlType;
+}
+
+cached!(WhoHoldsAtAcquire<'_> => WhoHoldsAtAcquire<'static>);
+
+impl Statement for WhoHoldsAtAcquire<'_> {
+    type Row = <WhoHolds<'static> as Statement>::Row;
+    type Response = LockOwnership;
+
+    fn read(&self, row: Self::Row) -> LockOwnership {
+        self.0.read(row)
+    }
+}
+
 /// Identifies one run of a server process, from its start to its shutdown, as observed by one query.
 ///
 /// A session id is meaningful only within such a run. After a restart, or on another server, a different session may

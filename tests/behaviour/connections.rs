@@ -1,8 +1,12 @@
 //! Tests that sections work on each kind of MySQL connection that Diesel offers.
 
 use diesel::{
-    connection::{CacheSize, SimpleConnection},
+    connection::{
+        AnsiTransactionManager, CacheSize, ConnectionSealed, Instrumentation, LoadConnection, SimpleConnection,
+    },
+    expression::QueryMetadata,
     prelude::*,
+    query_builder::{Query, QueryFragment, QueryId},
     r2d2::{ConnectionManager, ManageConnection, Pool, TestCustomizer},
     sql_query,
 };
@@ -95,6 +99,66 @@ fn a_section_works_without_a_statement_cache() {
     let mut conn = connect();
     conn.set_prepared_statement_cache_size(CacheSize::Disabled);
     assert!(is_held_inside_section(&mut conn, &name));
+    assert_free(&name);
+}
+
+/// An application's connection type that forwards every method except `set_prepared_statement_cache_size`.
+struct Wrapper(DbConnection);
+
+impl ConnectionSealed for Wrapper {}
+
+impl SimpleConnection for Wrapper {
+    fn batch_execute(&mut self, sql: &str) -> QueryResult<()> {
+        self.0.batch_execute(sql)
+    }
+}
+
+impl Connection for Wrapper {
+    type Backend = Db;
+    type TransactionManager = AnsiTransactionManager;
+
+    fn establish(url: &str) -> ConnectionResult<Self> {
+        DbConnection::establish(url).map(Self)
+    }
+
+    fn execute_returning_count<T: QueryFragment<Db> + QueryId>(&mut self, source: &T) -> QueryResult<usize> {
+        self.0.execute_returning_count(source)
+    }
+
+    fn transaction_state(&mut self) -> &mut AnsiTransactionManager {
+        self.0.transaction_state()
+    }
+
+    fn instrumentation(&mut self) -> &mut dyn Instrumentation {
+        self.0.instrumentation()
+    }
+
+    fn set_instrumentation(&mut self, hook: impl Instrumentation) {
+        self.0.set_instrumentation(hook);
+    }
+
+    fn set_prepared_statement_cache_size(&mut self, _: CacheSize) {
+        panic_on_purpose()
+    }
+}
+
+impl LoadConnection for Wrapper {
+    type Cursor<'conn, 'query> = <DbConnection as LoadConnection>::Cursor<'conn, 'query>;
+    type Row<'conn, 'query> = <DbConnection as LoadConnection>::Row<'conn, 'query>;
+
+    fn load<'conn, 'query, T>(&'conn mut self, source: T) -> QueryResult<Self::Cursor<'conn, 'query>>
+    where
+        T: Query + QueryFragment<Db> + QueryId + 'query,
+        Db: QueryMetadata<T::SqlType>,
+    {
+        self.0.load(source)
+    }
+}
+
+#[test]
+fn a_section_works_on_a_wrapper_that_panics_when_the_cache_size_is_set() {
+    let name = unique_name("wrapper");
+    assert!(is_held_inside_section(&mut Wrapper(connect()), &name));
     assert_free(&name);
 }
 

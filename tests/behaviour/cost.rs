@@ -6,7 +6,7 @@ use diesel::{prelude::*, sql_query, sql_types::Text};
 use diesel_named_lock::{NamedLockError, NamedLockExt};
 
 use test_server::Server;
-use testkit::{backend::DbConnection, common::*};
+use testkit::{backend::DbConnection, common::*, round_trips::warm_up};
 
 #[derive(QueryableByName)]
 struct Counter {
@@ -57,7 +57,7 @@ fn a_section_on_a_warm_connection_takes_two_round_trips_and_no_prepare() {
     let section = |conn: &mut DbConnection| {
         conn.with_named_lock(&name, AMPLE_TIME, |_| Ok::<_, NamedLockError>(())).unwrap();
     };
-    section(&mut conn);
+    warm_up(|| section(&mut conn));
     assert_two_round_trips(&increments(&mut conn, section));
 }
 
@@ -69,7 +69,7 @@ fn different_names_and_timeouts_reuse_the_prepared_statements() {
         let name = unique_name("cost_shared");
         conn.with_named_lock(&name, timeout, |_| Ok::<_, NamedLockError>(())).unwrap();
     };
-    run(&mut conn, Duration::from_secs(1));
+    warm_up(|| run(&mut conn, Duration::from_secs(1)));
     run(&mut conn, Duration::from_millis(1));
     for timeout in [Duration::ZERO, AMPLE_TIME, Duration::from_millis(2), Duration::from_millis(1500), Duration::MAX] {
         assert_two_round_trips(&increments(&mut conn, |conn| run(conn, timeout)));
@@ -90,7 +90,7 @@ fn after_a_timeout_with_a_part_of_a_second_a_section_still_takes_two_round_trips
         conn.with_named_lock(name, Duration::from_millis(100), |_| Ok::<_, NamedLockError>(()))
     };
     assert_eq!(get_lock(&mut elsewhere, &name, 0), Some(1));
-    run(&mut conn, &unique_name("cost_warm")).unwrap();
+    warm_up(|| run(&mut conn, &unique_name("cost_warm")).unwrap());
     for _ in 0..2 {
         let timeout = run(&mut conn, &name);
         assert!(matches!(timeout, Err(NamedLockError::Timeout { .. })), "{timeout:?}");
@@ -105,7 +105,7 @@ fn a_section_with_a_transaction_takes_eight_round_trips() {
     let section = |conn: &mut DbConnection| {
         conn.with_named_lock_transaction(&name, AMPLE_TIME, |_| Ok::<_, NamedLockError>(())).unwrap();
     };
-    section(&mut conn);
+    warm_up(|| section(&mut conn));
     let [alone, locked] = [
         increments(&mut conn, |conn| conn.transaction(|_| QueryResult::Ok(())).unwrap()),
         increments(&mut conn, section),
@@ -121,7 +121,7 @@ fn trying_a_busy_lock_takes_one_round_trip() {
         let busy = conn.try_with_named_lock(&name, |_| Ok::<_, NamedLockError>(())).unwrap();
         assert_eq!(busy, None);
     };
-    try_it(&mut conn);
+    warm_up(|| try_it(&mut conn));
     let increments = increments(&mut conn, try_it);
     assert_eq!((increments["Questions"], increments["Com_stmt_prepare"]), (1, 0), "{increments:?}");
     drop(elsewhere);

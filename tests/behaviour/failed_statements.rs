@@ -29,15 +29,15 @@ use testkit::{
     common::*,
     database::{Database, database},
     failing::*,
-    round_trips::{round_trips_of, statement_counts},
+    round_trips::{round_trips_of, statement_counts, warm_up},
 };
 
 type Pooled = PooledConnection<Manager>;
 type Query = fn(&mut Pooled) -> QueryResult<f64>;
-type Method = fn(&NamedLock, &Pool<Manager>, Query) -> QueryResult<f64>;
+pub type Method = fn(&NamedLock, &Pool<Manager>, Query) -> QueryResult<f64>;
 
 /// The ways to run a section that let the crate see whether the closure returned `Err`.
-const FALLIBLE_METHODS: [Method; 11] = [
+pub const FALLIBLE_METHODS: [Method; 11] = [
     |lock, pool, query| lock.run(&mut pool.get().unwrap(), query),
     |lock, pool, query| lock.try_run(&mut pool.get().unwrap(), query).map(Option::unwrap),
     |lock, pool, query| lock.run_transaction(&mut pool.get().unwrap(), query),
@@ -52,14 +52,14 @@ const FALLIBLE_METHODS: [Method; 11] = [
 ];
 
 /// The ways to run a section that hide the query's result from the crate.
-const OTHER_METHODS: [Method; 4] = [
+pub const OTHER_METHODS: [Method; 4] = [
     |lock, pool, query| lock.section(&mut pool.get().unwrap(), query)?.value,
     |lock, pool, query| query(&mut lock.acquire(pool.get().unwrap()).unwrap()),
     |lock, pool, query| NamedLockPool::new(pool.clone()).section(lock, query)?.value,
     |lock, pool, query| query(&mut *NamedLockPool::new(pool.clone()).acquire(lock)?),
 ];
 
-fn lock() -> NamedLock {
+pub fn lock() -> NamedLock {
     NamedLock::new(unique_name("failed")).unwrap().timeout(PATIENCE)
 }
 
@@ -297,7 +297,7 @@ fn an_error_without_a_failed_statement_costs_no_round_trip() {
     for (index, method) in FALLIBLE_METHODS.iter().chain(&OTHER_METHODS).enumerate() {
         let succeed = || assert_eq!(method(&lock, &pool, succeeding_query), Ok(1.0));
         let fail = || assert_eq!(method(&lock, &pool, fail_without_sql_error), Err(NotFound));
-        succeed();
+        warm_up(succeed);
         let (executed, prepared) = round_trips_on(&pool, succeed);
         // The method at index 3 uses `prepared_transaction`, which commits in one round trip. After an error, that
         // method uses Diesel's `ROLLBACK`, which takes three round trips.
@@ -313,6 +313,7 @@ fn a_failed_statement_adds_three_round_trips_and_clears_the_cache() {
     let succeed = |conn: &mut DbConnection| assert_eq!(lock.run(conn, succeeding_query), Ok(1.0));
     let fail = |conn: &mut DbConnection| assert!(lock.run(conn, failing_query).is_err());
     let uncached = round_trips_of(&mut conn, succeed);
+    warm_up(|| succeed(&mut conn));
     assert_eq!(round_trips_of(&mut conn, fail), (3 + 2, 1));
     assert_eq!(round_trips_of(&mut conn, succeed), uncached);
     assert_eq!(round_trips_of(&mut conn, succeed), (3, 0));

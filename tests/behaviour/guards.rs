@@ -19,7 +19,7 @@ use log::Level;
 
 use testkit::{backend::Db, backend::DbConnection, common::*, logged::logged};
 
-use testkit::round_trips::statement_counts;
+use testkit::round_trips::{statement_counts, warm_up};
 
 fn lock(name: &str) -> NamedLock {
     NamedLock::new(name).unwrap().timeout(AMPLE_TIME)
@@ -48,7 +48,8 @@ fn a_guard_holds_its_lock_until_it_is_released_and_gives_the_connection_back() {
 fn a_guard_takes_two_round_trips_on_a_warm_connection() {
     let name = unique_name("guard_cost");
     let cycle = |conn: DbConnection| lock(&name).acquire(conn).unwrap().release().unwrap();
-    let mut conn = cycle(connect());
+    let mut conn = connect();
+    warm_up(|| lock(&name).section(&mut conn, |_| ()).unwrap());
     let baseline = [statement_counts(&mut conn), statement_counts(&mut conn)];
     let mut conn = cycle(conn);
     let after = statement_counts(&mut conn);

@@ -31,7 +31,7 @@ use testkit::{
 
 use testkit::proxy::Proxy;
 
-use testkit::round_trips::{round_trips_of, statement_counts};
+use testkit::round_trips::{round_trips_of, statement_counts, warm_up};
 
 type Outcome<T> = Result<T, NamedLockError>;
 
@@ -349,7 +349,7 @@ fn a_session_is_killed_if_a_hook_panics_after_its_timeouts_were_shortened() {
 fn an_idle_limit_adds_three_round_trips_to_a_section() {
     let (mut conn, name) = (connect(), unique_name("bound_cost"));
     let section = |conn: &mut DbConnection| limited_to(AMPLE_TIME, &name).run(conn, |_| Outcome::Ok(())).unwrap();
-    section(&mut conn);
+    warm_up(|| section(&mut conn));
     assert_eq!(round_trips_of(&mut conn, section), (5, 0));
 }
 

@@ -9,6 +9,7 @@ mod each_statement;
 mod errors;
 mod facts;
 mod failed_statements;
+mod first_sections;
 mod guards;
 mod hooks;
 mod hooks_at_errors;

@@ -16,7 +16,7 @@ use testkit::{
     common::*,
     database::{Database, database},
     interrupting::InterruptingProxy,
-    round_trips::round_trips_of,
+    round_trips::{round_trips_of, warm_up},
 };
 
 fn lock() -> NamedLock {
@@ -51,7 +51,7 @@ fn a_prepared_transaction_takes_four_round_trips_instead_of_eight() {
     for (lock, round_trips) in [(lock(), 8), (lock().prepared_transaction(), 4)] {
         let section = |conn: &mut DbConnection| lock.run_transaction(conn, |_| Ok::<_, Error>(())).unwrap();
         let mut conn = connect();
-        section(&mut conn);
+        warm_up(|| section(&mut conn));
         assert_eq!(round_trips_of(&mut conn, section), (round_trips, 0));
     }
 }

@@ -12,7 +12,7 @@ use diesel_named_lock::{LockName, NamedLock, NamedLockError};
 use scopeguard::guard;
 use testkit::{backend::DbConnection, common::*};
 
-use testkit::round_trips::{round_trips_of, statement_counts};
+use testkit::round_trips::{round_trips_of, statement_counts, warm_up};
 
 type Outcome<T> = Result<T, NamedLockError>;
 
@@ -61,7 +61,7 @@ fn each_batch_of_ten_locks_takes_one_round_trip_to_acquire_and_one_to_release() 
         // If the last batch has only one lock, it uses the statements for a single lock. Those statements have one
         // variant for whole-second timeouts and one for fractional timeouts. Prepare both variants before counting.
         for timeout in [AMPLE_TIME, AMPLE_TIME + Duration::from_millis(500)] {
-            lock(&names[..1]).timeout(timeout).run(&mut conn, |_| Outcome::Ok(())).unwrap();
+            warm_up(|| lock(&names[..1]).timeout(timeout).run(&mut conn, |_| Outcome::Ok(())).unwrap());
         }
         section(&mut conn);
         assert_eq!(round_trips_of(&mut conn, section), (round_trips, 0), "{count}");
@@ -75,7 +75,7 @@ fn each_batch_of_ten_locks_takes_one_round_trip_to_acquire_and_one_to_release() 
 fn the_acquire_is_prepared_once_whatever_the_number_of_locks() {
     let mut conn = connect();
     let run = |conn: &mut DbConnection, count| lock(&names(count)).run(conn, |_| Outcome::Ok(())).unwrap();
-    run(&mut conn, 7);
+    warm_up(|| run(&mut conn, 7));
     let prepared = [2, 10].map(|count| round_trips_of(&mut conn, |conn| run(conn, count)).1);
     assert_eq!(prepared, [1, 1], "the release, which is prepared for each number");
 }

@@ -8,7 +8,7 @@ use std::{
 use diesel::{prelude::*, sql_query, sql_types::Text};
 use diesel_named_lock::{NamedLockError, fence::FenceError};
 
-use testkit::{backend::DbConnection, common::*};
+use testkit::{backend::DbConnection, common::*, round_trips::warm_up};
 
 use crate::fixture::*;
 
@@ -122,7 +122,7 @@ fn round_trips_so_far(conn: &mut DbConnection) -> i64 {
 fn a_section_with_a_token_takes_seven_round_trips() {
     let (database, name) = (database_with_fences(), unique_name("cost"));
     let mut conn = database.connect();
-    token(&mut conn, &name);
+    warm_up(|| token(&mut conn, &name));
     let first = round_trips_so_far(&mut conn);
     let second = round_trips_so_far(&mut conn);
     token(&mut conn, &name);

@@ -111,6 +111,18 @@ fn the_job_is_retried_on_the_same_pool_after_a_failed_query() {
     });
 }
 
+#[test]
+fn the_job_can_run_a_query_that_has_failed_in_a_request_handler() {
+    assert_no_hang(|| {
+        let database = shop();
+        let pool = Pool::new(Manager::new(&database.url)).unwrap();
+        let mut handlers = Vec::from_iter((0..pool.max_size()).map(|_| pool.get().unwrap()));
+        handlers.iter_mut().for_each(|conn| assert!(failing_query(conn).is_err()));
+        drop(handlers);
+        assert_eq!(tick(&pool, |conn| succeeding_query(conn).map(|_| 1)).unwrap(), JobOutcome::Ran(1));
+    });
+}
+
 /// The limit is both how long the work may pause, and how long a frozen host keeps the lock.
 #[test]
 fn the_session_of_the_work_may_be_idle_for_an_hour() {

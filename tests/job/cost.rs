@@ -5,7 +5,7 @@ use std::time::Duration;
 use diesel::{prelude::*, sql_query};
 use diesel_named_lock::job::{JobError, JobOutcome, JobState, SingletonJob};
 
-use testkit::{backend::DbConnection, common::*};
+use testkit::{backend::DbConnection, common::*, round_trips::warm_up};
 
 use crate::database::*;
 
@@ -60,7 +60,7 @@ fn a_run_takes_13_round_trips_a_first_run_16_and_a_call_that_is_not_due_3() {
 #[test]
 fn a_job_without_a_ledger_takes_two_round_trips() {
     let (mut conn, job) = (connect(), job("cost_plain"));
-    assert_eq!(run(&job, &mut conn).unwrap(), RAN);
+    warm_up(|| assert_eq!(run(&job, &mut conn).unwrap(), RAN));
     assert_eq!(count_round_trips(&mut conn, |conn| assert_eq!(run(&job, conn).unwrap(), RAN)), 2);
 }
 
@@ -70,8 +70,7 @@ fn a_closure_error_without_a_failed_statement_adds_no_round_trips_to_the_next_ru
     let mut conn = database.connect();
     for job in [job("cost_error_plain"), job("cost_error").at_most_every(Duration::from_micros(1))] {
         let succeed = |conn: &mut DbConnection| assert_eq!(run(&job, conn).unwrap(), RAN);
-        succeed(&mut conn);
-        succeed(&mut conn);
+        warm_up(|| succeed(&mut conn));
         let before = count_round_trips(&mut conn, succeed);
         assert_eq!(job.run(&mut conn, |_| Err::<(), _>(diesel::NotFound)), Err(diesel::NotFound));
         assert_eq!(count_round_trips(&mut conn, succeed), before);

@@ -6,7 +6,7 @@ use diesel_named_lock::{
     job::{JobError, JobOutcome, JobState, SingletonJob},
 };
 
-use testkit::{backend::DbConnection, common::*};
+use testkit::{backend::DbConnection, common::*, round_trips::warm_up};
 
 use crate::{cost::count_round_trips, database::*};
 
@@ -102,7 +102,7 @@ fn a_read_uncommitted_session_checks_the_ledger_under_the_lock() {
     let (mut conn, job) = (database.connect(), finished_hourly_job(&database));
     conn.batch_execute("SET SESSION TRANSACTION ISOLATION LEVEL READ UNCOMMITTED").unwrap();
     let assert_not_due = |conn: &mut DbConnection| assert!(is_not_due(&run(&job, conn).unwrap()));
-    assert_not_due(&mut conn);
+    warm_up(|| assert_not_due(&mut conn));
     assert_eq!(count_round_trips(&mut conn, assert_not_due), 7);
 }
 
@@ -114,7 +114,7 @@ fn after_a_run_that_never_ended_the_job_is_checked_under_the_lock() {
     abandon(&job, &database);
     let mut conn = database.connect();
     let assert_not_due = |conn: &mut DbConnection| assert!(is_not_due(&run(&job, conn).unwrap()));
-    assert_not_due(&mut conn);
+    warm_up(|| assert_not_due(&mut conn));
     assert_eq!(count_round_trips(&mut conn, assert_not_due), 7);
     assert_eq!(database.status(&job).state, JobState::Abandoned);
 }

@@ -7,14 +7,14 @@ use diesel_named_lock::{NamedLock, permits::SharedLock};
 use testkit::{
     backend::DbConnection,
     common::*,
-    round_trips::{round_trips_of, statement_counter},
+    round_trips::{round_trips_of, statement_counter, warm_up},
 };
 
 use crate::fixture::*;
 
-/// Runs a section twice, and returns how many statements the second run executes and prepares.
+/// Returns how many statements a section executes and prepares on a warm connection.
 fn round_trips(conn: &mut DbConnection, lock: &NamedLock) -> (i64, i64) {
-    lock.run(conn, |_| Outcome::Ok(())).unwrap();
+    warm_up(|| lock.run(conn, |_| Outcome::Ok(())).unwrap());
     round_trips_of(conn, |conn| lock.run(conn, |_| Outcome::Ok(())).unwrap())
 }
 

@@ -11,9 +11,13 @@ use std::{
 };
 
 use diesel::r2d2::{ManageConnection, Pool, PooledConnection, R2D2Connection};
-use diesel_named_lock::{LockName, NamedLock, NamedLockError, pool::NamedLockPool};
+use diesel_named_lock::{LockName, NamedLock, NamedLockError, NamedLockExt, pool::NamedLockPool};
 
-use testkit::{backend::DbConnection, common::*, round_trips::session_status};
+use testkit::{
+    backend::DbConnection,
+    common::*,
+    round_trips::{session_status, warm_up},
+};
 
 pub type Locks = NamedLockPool<Manager>;
 pub type Conn = PooledConnection<Manager>;
@@ -105,7 +109,7 @@ fn queries(conn: &mut Conn) -> i64 {
 /// many statements each batch took. The sections send no statements of their own, apart from reading the session's
 /// counter between batches.
 pub fn round_trips_of_hand_offs(locks: &Locks, name: &LockName, hand_offs: usize, stride: usize) -> Vec<i64> {
-    warm_up(locks, name);
+    warm_up_pool(locks, name);
     let sample = |conn: &mut Conn| (id(conn), queries(conn));
     let other = |conn: &mut Conn, number: usize| (number % stride == stride - 1).then(|| sample(conn));
     let (first, others) = run_queued(locks, name, hand_offs, sample, other);
@@ -126,12 +130,12 @@ pub fn round_trips_of_hand_offs(locks: &Locks, name: &LockName, hand_offs: usize
     between
 }
 
-/// Prepares the hand-off's query on every connection of the pool. A re-entrant section uses the same query, so this
-/// function runs one on each connection.
-fn warm_up(locks: &Locks, name: &LockName) {
+/// Prepares a section's statements and the hand-off's query on every connection of the pool. `still_holds` uses the
+/// same query as a hand-off.
+fn warm_up_pool(locks: &Locks, name: &LockName) {
     let mut conns: Vec<_> = (0..locks.pool().max_size()).map(|_| locks.pool().get().unwrap()).collect();
     for conn in &mut conns {
-        NamedLock::new(name).unwrap().reentrant().run(conn, |_| Outcome::Ok(())).unwrap();
+        warm_up(|| NamedLock::new(name).unwrap().run(conn, |conn| conn.still_holds(name)).unwrap());
     }
 }
 

@@ -9,7 +9,7 @@ use diesel_named_lock::{
 };
 use testkit::{
     common::{AMPLE_TIME, Manager, PATIENCE, unique_name, wait_for_some, wait_until},
-    round_trips::{session_status, statement_counts},
+    round_trips::{session_status, statement_counts, warm_up},
 };
 
 use crate::fixture::*;
@@ -62,7 +62,7 @@ fn assert_round_trips(expected: i64, builder: impl Fn() -> Builder<Manager>, res
         wait_until("the connections to be back", || pools.iter().all(|pool| pool.state().idle_connections == 1));
         pools.each_ref().map(|pool| statement_counts(&mut pool.get().unwrap()))
     };
-    section();
+    warm_up(section);
     let [first, second] = wait_for_some("a section that the machine's load does not delay", || {
         let before = [read_counts(), read_counts()];
         let start = Instant::now();

@@ -381,6 +381,18 @@ fn a_panic_in_the_closure_ends_the_homes_session_so_that_the_pool_cannot_reuse_i
 }
 
 #[test]
+fn the_first_section_can_execute_a_cached_statement_that_has_failed() {
+    // Start the servers first, so that their startup does not count towards the time limit of `assert_no_hang`.
+    let urls = urls(servers());
+    assert_no_hang(move || {
+        let pools = urls.map(|url| Pool::builder().max_size(1).build(Manager::new(url)).unwrap());
+        pools.iter().for_each(|pool| assert!(failing_query(&mut pool.get().unwrap()).is_err()));
+        let quorum = builder_for_pools(&pools).answer_within(PATIENCE).build().unwrap();
+        assert_eq!(quorum.run(&unheld_lock(), succeeding_query), Ok(1.0));
+    });
+}
+
+#[test]
 fn the_next_section_can_execute_a_cached_statement_that_has_failed() {
     // Start the servers first, so that their startup does not count towards the time limit of `assert_no_hang`.
     let urls = urls(servers());

@@ -11,7 +11,7 @@ use crate::{
     statement::{
         Statement,
         acquire::{self, GetLock, GetLockOnMysql, GetLockOrTryOnce},
-        holder::{DescribeSession, LockOwnership, Process, WhoAmI, WhoHolds},
+        holder::{DescribeSession, LockOwnership, Process, WhoAmI, WhoHolds, WhoHoldsAtAcquire},
         release::{self, ReleaseLock},
         session::{ErrorNumber, Leftovers, Ping, ReadTimeouts, ReleaseAllLocks, Timeouts},
         several::{GetLocks, ReleaseLocks},
@@ -68,6 +68,11 @@ const ACQUIRE: [acquire::Response; 6] = [
     acquire::Response::Unclear,
 ];
 
+fn who_holds(server: &Server, name: &LockName) -> LockOwnership {
+    let holder = server.holders.get(name.as_str()).map(|(holder, _)| *holder);
+    LockOwnership { own_session: OWN, holder, in_transaction: Some(server.in_transaction) }
+}
+
 /// Implements [`Scripted`] for each statement from three expressions: the correct response, the forged responses, and
 /// the exchanges to record.
 macro_rules! scripted {
@@ -105,11 +110,10 @@ scripted! {
         [Exchange::GetLocks(self.names.iter().map(LockName::to_string).collect(), response.copied())];
     ReleaseLocks<'_>: (self, server, response) => release_locks(server, self), several_releases(self.names.len()),
         released_each(self.names, response);
-    WhoHolds<'_>: (self, server, response) => {
-            let holder = server.holders.get(self.name.as_str()).map(|(holder, _)| *holder);
-            LockOwnership { own_session: OWN, holder, in_transaction: Some(server.in_transaction) }
-        },
-        ownerships(), [Exchange::WhoHolds(self.name.to_string(), response.copied())];
+    WhoHolds<'_>: (self, server, response) => who_holds(server, self.name), ownerships(),
+        [Exchange::WhoHolds(self.name.to_string(), response.copied())];
+    WhoHoldsAtAcquire<'_>: (self, server, response) => who_holds(server, self.0.name), ownerships(),
+        [Exchange::WhoHolds(self.0.name.to_string(), response.copied())];
     // The remaining statements need few forged responses, because a section mostly checks only that they succeed.
     WhoAmI: (self, _server, response) => Some(OWN), vec![None, Some(OTHER)], [Exchange::WhoAmI(response.copied())];
     ErrorNumber: (self, _server, _response) => Some(1317), vec![None, Some(1213), Some(3024), Some(1045)],

@@ -21,6 +21,13 @@ pub fn session_status<C: LoadConnection<Backend = Db>>(conn: &mut C, name: &str)
     row.value.parse().expect("a number")
 }
 
+/// Calls `work` until all of its statements are in the statement cache. That takes two calls, because a connection's
+/// first section clears the cache after it has acquired its lock.
+pub fn warm_up<T>(mut work: impl FnMut() -> T) {
+    work();
+    work();
+}
+
 /// Returns how many statements `work` executes, and how many it prepares.
 pub fn round_trips_of<C: LoadConnection<Backend = Db>>(conn: &mut C, work: impl FnOnce(&mut C)) -> (i64, i64) {
     let first = statement_counts(conn);
@@ -30,6 +37,14 @@ pub fn round_trips_of<C: LoadConnection<Backend = Db>>(conn: &mut C, work: impl 
     // Reading the counters also runs statements. Subtract that overhead, which is the difference between the first two
     // readings.
     (third.0 - second.0 - (second.0 - first.0), third.1 - second.1 - (second.1 - first.1))
+}
+
+/// Like [`round_trips_of`], for work that prepares statements. MySQL may prepare a statement again at its first
+/// execution. That takes no round trip, so this function does not count it.
+pub fn cold_round_trips_of<C: LoadConnection<Backend = Db>>(conn: &mut C, work: impl FnOnce(&mut C)) -> (i64, i64) {
+    let before = session_status(conn, "Com_stmt_reprepare");
+    let (executed, prepared) = round_trips_of(conn, work);
+    (executed, prepared - (session_status(conn, "Com_stmt_reprepare") - before))
 }
 
 /// Returns a number that increases whenever `session` runs a statement. The query runs on another connection, so it
