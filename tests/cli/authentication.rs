@@ -66,3 +66,32 @@ fn each_plugin_either_logs_in_or_reports_why_the_login_failed() {
         }
     }
 }
+
+#[test]
+fn the_message_for_an_unsupported_plugin_names_the_user_and_the_plugin() {
+    let server = private_server();
+    let (plugin, identified) = match is_mysql() {
+        true => ("sha256_password", "WITH sha256_password BY 'right'"),
+        false => ("mysql_old_password", "VIA mysql_old_password USING PASSWORD('right')"),
+    };
+    let mut root = connect_to(&server);
+    if !is_mysql() {
+        // With `secure_auth`, MariaDB refuses the login before it asks the client for the plugin.
+        root.batch_execute("SET GLOBAL secure_auth = OFF").unwrap();
+    }
+    root.batch_execute(&format!("CREATE USER ann IDENTIFIED {identified}")).unwrap();
+    let ran = finish(tool_at(&url_of("ann:right", server.tcp_url()), &["run", "x", "true"]));
+    assert_eq!(ran.status, 69, "{}", ran.stderr);
+    assert_one_message(&ran.stderr, plugin);
+    assert_one_message(&ran.stderr, "the account `ann` either does not exist or uses that plugin");
+}
+
+/// For an account that does not exist, MySQL asks for a plugin that differs from name to name.
+#[test]
+fn the_message_for_a_misspelt_user_names_that_user() {
+    for user in (0..30).map(|index| format!("misspelt{index}")) {
+        let ran = finish(tool_at(&url_of(&format!("{user}:right"), server().tcp_url()), &["run", "x", "true"]));
+        assert_eq!(ran.status, 69, "{}", ran.stderr);
+        assert_one_message(&ran.stderr, &user);
+    }
+}

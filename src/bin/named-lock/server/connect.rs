@@ -162,7 +162,21 @@ pub async fn with_response_limit<T>(queries: impl Future<Output = T>) -> Result<
 /// Returns the message for a failed login, followed by a hint if the likely cause is known.
 fn explain(error: &mysql_async::Error, opts: &Opts) -> String {
     let text = root_cause(error);
+    let unsupported_plugin;
     let remedy = match error {
+        // The server may also ask for such a plugin if the account does not exist.
+        mysql_async::Error::Driver(
+            DriverError::UnknownAuthPlugin { .. }
+            | DriverError::MysqlOldPasswordDisabled
+            | DriverError::CleartextPluginDisabled,
+        ) => {
+            unsupported_plugin = format!(
+                "the account `{}` either does not exist or uses that plugin: check the user name, or use an account \
+                 with another plugin",
+                opts.user().unwrap_or_default()
+            );
+            Some(&*unsupported_plugin)
+        }
         mysql_async::Error::Server(error)
             if DENIED.contains(&error.code) || error.code == SERVER_REQUIRES_ENCRYPTION =>
         {
