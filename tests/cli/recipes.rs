@@ -306,6 +306,18 @@ fn the_systemd_unit_hands_over_to_another_host_when_it_is_stopped() {
     assert_free("worker");
 }
 
+/// Like `nologin`, the shell `/bin/false` runs no command.
+#[test]
+fn a_worker_that_is_started_with_exec_gets_the_signal_even_if_the_account_has_no_shell() {
+    let recipe = MANUAL.split('`').find(|code| code.contains("exec ./worker")).expect("the recipe");
+    let line = format!("exec named-lock run {} {}", unique_name("exec"), recipe.replace("/srv", SCRIPTS));
+    let mut program = Program::start(shell(&line).env("SHELL", "/bin/false"));
+    program.stdout.wait_for("ready\n");
+    program.signal(Signal::TERM);
+    program.stdout.wait_for("got TERM\n");
+    assert_eq!(program.finish().status, 0);
+}
+
 #[test]
 fn the_entry_point_lets_its_command_clean_up_when_the_container_is_stopped() {
     let Some(mut container) = container() else { return skip("user namespaces") };
