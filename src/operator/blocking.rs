@@ -173,7 +173,7 @@ pub fn named_locks<C: AnyConnection>(conn: &mut C) -> Result<NamedLocks, Operato
     ready(protocol::named_locks::<Blocking, C>(conn))
 }
 
-/// Checks whether named locks are safe on the server that `conn` is connected to.
+/// Looks for dangers to named locks on the server that `conn` is connected to.
 ///
 /// The report covers these questions:
 ///

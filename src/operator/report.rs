@@ -1,4 +1,4 @@
-//! The types that make up a server report, which says whether named locks are safe on a server.
+//! The types that make up a server report, which lists the dangers to named locks that were found on a server.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! The subcommand `doctor`, which checks whether named locks are safe on a server.
+//! The subcommand `doctor`, which looks for dangers to named locks on a server.
 
 use diesel_named_lock::nonblocking::operator::{Severity, named_locks, server_report};
 use serde_json::json;

@@ -62,7 +62,7 @@ Exit status: the command's own status, 128 + N if signal N killed the command, o
 
 pub const DOCTOR_HELP: &str = "\
 Exit status, in the convention of monitoring plugins:
-   0  OK: named locks are safe on this server
+   0  OK: the checks found no danger to named locks
    1  WARNING: locks are exclusive, but work under a lock may fail needlessly; or a check was
       inconclusive
    2  CRITICAL: locks may not be exclusive here

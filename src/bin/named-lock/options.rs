@@ -76,7 +76,7 @@ pub struct ListOptions {
     pub server: ServerOptions,
 }
 
-/// Checks whether named locks are safe on this server
+/// Looks for dangers to named locks on this server
 ///
 /// The checks include whether the server is a replica, is a node of a cluster, or is behind a proxy. They change
 /// nothing on the server. You can use this command as a monitoring check, or as a step of a deployment. A clean report
