@@ -273,14 +273,15 @@ pub enum NamedLockError {
 
     /// The closure replaced the section's connection with a different connection. If the original session still held
     /// the lock, the crate tried to kill that session. However, the crate does not kill the session if an outer section
-    /// has yet to release the lock. The fields `ended` and `source` report the outcome.
+    /// has yet to release the lock. The fields `ended` and `source` report the outcome. If the original connection has
+    /// returned to its pool, the kill can hit another caller who has checked that connection out.
     ///
     /// A [proxy](crate::docs::servers_and_proxies#proxies) can also cause this error, by moving the connection to
     /// another session. The closure may then have written without its lock.
     #[error(
-        "closure under named lock `{name}` replaced its connection: the lock was acquired on connection {expected}, but \
-         this is connection {found}; {}; \
-         don't swap or replace the connection inside the closure",
+        "named lock `{name}` was acquired on connection {expected}, but this is connection {found}; {}; \
+         either the closure replaced its connection, which it must not do, or a proxy replaced the session; \
+         check what was written",
         state_of_swapped_session(*.expected, *.ended, .source.is_some())
     )]
     #[non_exhaustive]

@@ -166,6 +166,30 @@ fn a_connection_swap_is_reported_and_the_swapped_out_session_is_killed() {
 }
 
 #[test]
+fn a_replaced_pooled_connection_is_killed_even_if_another_caller_has_checked_it_out() {
+    let (pool, other_pool, name) = (pool_of_one(), pool_of_one(), unique_name("returned"));
+    let mut of_other_caller = None;
+    let outcome: Outcome<_> = pool.get().unwrap().with_named_lock(&name, AMPLE_TIME, |conn| {
+        *conn = other_pool.get().unwrap();
+        assert_eq!(holder(&name), Some(id(of_other_caller.insert(pool.get().unwrap()))));
+        Ok(())
+    });
+    assert!(matches!(outcome, Err(NamedLockError::ConnectionSwapped { ended: true, .. })), "{outcome:?}");
+    assert!(of_other_caller.unwrap().batch_execute("DO 0").is_err());
+}
+
+#[test]
+fn the_message_of_a_swap_names_a_proxy_as_a_possible_cause() {
+    let (name, mut other) = (unique_name("swap_text"), connect());
+    let outcome: Outcome<_> = connect().with_named_lock(&name, AMPLE_TIME, |conn| {
+        mem::swap(conn, &mut other);
+        Ok(())
+    });
+    let message = outcome.unwrap_err().to_string();
+    assert!([&*name, "closure", "proxy"].iter().all(|part| message.contains(part)), "{message}");
+}
+
+#[test]
 fn a_connection_replaced_in_the_closure_is_reported() {
     let (pool, name) = (pool_of_one(), unique_name("replaced"));
     let mut conn = pool.get().unwrap();
