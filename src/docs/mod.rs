@@ -110,7 +110,9 @@ pub mod installation {}
 #[doc = include_str!("../../docs/sql-and-grants.md")]
 pub mod sql_and_grants {}
 
-/// The benchmark results and their chart are in `docs/benchmarks.md`, in the repository and in the crate's package.
+// rustdoc does not copy the file of the page's chart, so the chart is hidden. The table above it has the same figures.
+/// <style>img[src="benchmark.svg"] { display: none }</style>
+#[doc = include_str!("../../docs/benchmarks.md")]
 pub mod benchmarks {}
 
 /// Includes the README, so that the doc tests compile its examples.
