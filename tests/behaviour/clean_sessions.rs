@@ -108,6 +108,38 @@ fn a_transaction_begun_by_raw_sql_is_rolled_back_and_logged() {
     }
 }
 
+/// Passes a connection of `pool` and a `CALL` statement to `call`. The procedure begins a transaction, inserts a row
+/// and fails. The pool's next user then runs an empty transaction. Returns the number of committed rows.
+fn rows_after_a_failed_procedure<M>(pool: &Pool<M>, call: fn(&mut DbConnection, &str) -> QueryResult<()>) -> Option<i64>
+where
+    M: ManageConnection<Connection = DbConnection>,
+{
+    let mut root = connect();
+    let table = table(&mut root);
+    let body = format!("START TRANSACTION; INSERT INTO {table} VALUES (1); SIGNAL SQLSTATE '45000'; COMMIT;");
+    root.batch_execute(&format!("CREATE PROCEDURE {table}() BEGIN {body} END")).unwrap();
+    assert!(call(&mut pool.get().unwrap(), &format!("CALL {table}()")).is_err());
+    assert_eq!(rows(&mut root, &table), Some(0));
+    pool.get().unwrap().transaction(|_| QueryResult::Ok(())).unwrap();
+    rows(&mut root, &table)
+}
+
+#[test]
+fn the_next_user_commits_the_write_of_a_failed_procedure_unless_the_pool_cleans_its_sessions() {
+    fn with_diesel_alone(conn: &mut DbConnection, call: &str) -> QueryResult<()> {
+        sql_query(call).execute(conn).map(drop)
+    }
+
+    fn in_a_section(conn: &mut DbConnection, call: &str) -> QueryResult<()> {
+        conn.with_named_lock(unique_name("procedure"), AMPLE_TIME, |conn| with_diesel_alone(conn, call))
+    }
+
+    for call in [with_diesel_alone, in_a_section] {
+        assert_eq!(rows_after_a_failed_procedure(&pool_of_one(), call), Some(1));
+        assert_eq!(rows_after_a_failed_procedure(&clean_pool(), call), Some(0));
+    }
+}
+
 #[test]
 fn check_in_also_ends_an_empty_transaction() {
     let pool = clean_pool();

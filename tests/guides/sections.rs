@@ -7,12 +7,16 @@ use std::{
 };
 
 use diesel::{QueryResult, connection::SimpleConnection, r2d2::Pool};
-use diesel_named_lock::{NamedLock, NamedLockError, NamedLockExt, pool::NamedLockPool};
-use testkit::{common::*, database::database, failing::*};
+use diesel_named_lock::{
+    NamedLock, NamedLockError, NamedLockExt,
+    job::{JobError, SingletonJob},
+    pool::NamedLockPool,
+};
+use testkit::{common::*, database::database, failing::*, round_trips::cold_round_trips_of};
 
 use crate::copied::{
-    email::lock_of_email, error_type::ShopError, name_from_read::pay, rebuild::rebuild, retry::run_with_retry,
-    statement_cache::clear_statement_cache, test_transaction::test_transaction,
+    email::lock_of_email, error_type::ShopError, name_from_read::pay, no_statement_cache, rebuild::rebuild,
+    retry::run_with_retry, statement_cache::clear_statement_cache, test_transaction::test_transaction,
 };
 
 #[test]
@@ -55,6 +59,42 @@ fn a_closure_that_clears_the_cache_can_retry_a_failed_statement() {
         });
         assert_eq!(retried, Ok(1.0));
     });
+}
+
+#[test]
+fn a_pool_without_a_statement_cache_can_retry_a_failed_statement_inside_and_outside_sections() {
+    assert_no_hang(|| {
+        let pool = no_statement_cache::pool(server().url()).unwrap();
+        let retry = |conn: &mut _| failing_query(conn).or_else(|_| succeeding_query(conn));
+        for mut conn in Vec::from_iter((0..pool.max_size()).map(|_| pool.get().unwrap())) {
+            assert_eq!(retry(&mut conn), Ok(1.0));
+            assert_eq!(conn.with_named_lock(unique_name("uncached"), AMPLE_TIME, retry), Ok(1.0));
+            assert_eq!(retry(&mut conn), Ok(1.0));
+        }
+    });
+}
+
+#[test]
+fn a_pool_without_a_statement_cache_takes_four_round_trips_for_a_section_even_after_a_reconnect() {
+    let pool = no_statement_cache::pool(server().url()).unwrap();
+    let check_out_all = || Vec::from_iter((0..pool.max_size()).map(|_| pool.get().unwrap()));
+    for session in check_out_all().iter_mut().map(id) {
+        kill(session);
+        wait_until("the session to end", || !is_alive(session));
+    }
+    let lock = NamedLock::new(unique_name("uncached")).unwrap();
+    let section = |conn: &mut _| lock.run(conn, |_| QueryResult::Ok(())).unwrap();
+    for mut conn in check_out_all() {
+        assert_eq!(cold_round_trips_of(&mut conn, |conn| (0..3).for_each(|_| section(conn))), (3 * 2, 3 * 2));
+    }
+}
+
+#[test]
+fn an_applications_error_type_covers_a_job_and_its_work() {
+    let (database, job) = (database(), SingletonJob::new(unique_name("job")).unwrap());
+    let run = |job: SingletonJob| job.run(&mut database.connect(), |conn| Ok(failing_query(conn)?));
+    assert!(matches!(run(job.clone()), Err(ShopError::Database(_))));
+    assert!(matches!(run(job.once_per(NEVER)), Err(ShopError::Job(JobError::NoLedger { .. }))));
 }
 
 #[test]

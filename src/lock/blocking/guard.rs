@@ -115,8 +115,8 @@ impl NamedLock {
 }
 
 impl<C: AnyConnection> NamedLockGuard<C> {
-    /// Rolls back any open transaction, releases the lock, waits for the server's confirmation, and returns the
-    /// connection.
+    /// Rolls back any open transaction that Diesel began, releases the lock, waits for the server's confirmation, and
+    /// returns the connection.
     ///
     /// # Errors
     ///

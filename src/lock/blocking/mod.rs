@@ -27,7 +27,8 @@ impl NamedLock {
     /// returned.
     ///
     /// This method waits until the server has confirmed the release, whether `work` returned `Ok`, returned `Err` or
-    /// panicked. If `work` left a transaction open, the transaction is rolled back before the release.
+    /// panicked. If `work` left open a transaction that Diesel began, the transaction is rolled back before the
+    /// release.
     ///
     /// If the server does not confirm the release, the crate kills the session and marks the connection as broken, so
     /// that a pool closes the connection. Killing the session frees the lock within milliseconds, but possibly after
@@ -36,7 +37,8 @@ impl NamedLock {
     ///
     /// If a statement has failed during the section, the crate
     /// [clears Diesel's statement cache](crate::docs::transactions#after-a-failed-statement), because the cached
-    /// statement could hang the next time it is executed.
+    /// statement could hang the next time it is executed. If the connection has your own `Instrumentation`, the crate
+    /// does that only if `work` returns `Err`.
     ///
     /// # What it does not promise
     ///
@@ -44,9 +46,12 @@ impl NamedLock {
     ///   the connection unused for a long time does not notice that the lock was lost. The loss is reported only at the
     ///   end of the section, as [`NamedLockError::Lost`]. Run long computations inside
     ///   [`keep_alive_while`](crate::NamedLockExt::keep_alive_while).
+    /// * Data that you read before the section, or from a replica, may be stale. Read what you check inside `work`, on
+    ///   the connection that `work` receives.
     /// * The lock keeps another program out only if that program acquires the same lock on the same server.
     /// * Neither Diesel nor this crate can see a transaction that you begin with raw SQL, such as
-    ///   `batch_execute("BEGIN")` or `SET autocommit = 0`. Commit such a transaction before the section ends.
+    ///   `batch_execute("BEGIN")` or `SET autocommit = 0`, or that a stored procedure begins. End such a transaction
+    ///   before the section ends, or [the connection's next user may commit it](crate::docs::transactions#raw-sql).
     /// * If the closure releases the lock with its own SQL and then acquires it again, the crate does not report that
     ///   the lock was free in between.
     /// * The timeout is enforced by the server, and the release has no timeout. During a network partition, this method

@@ -96,8 +96,9 @@ where
     M: ManageConnection,
     PooledConnection<M>: AnyConnection,
 {
-    /// Rolls back any open transaction, releases the lock, and waits for the server's confirmation. If another thread
-    /// is waiting in the queue, the lock and the connection may be handed off to that thread instead.
+    /// Rolls back any open transaction that Diesel began, releases the lock, and waits for the server's confirmation.
+    /// If another thread is waiting in the queue, the lock and the connection may be handed off to that thread
+    /// instead.
     ///
     /// # Errors
     ///

@@ -57,8 +57,9 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> NamedLockPool<P, DB> {
 }
 
 impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledGuard<P, DB> {
-    /// Rolls back any open transaction, releases the lock, and puts the connection back into its pool. If another task
-    /// is waiting in the queue, the lock and the connection may be handed off to that task instead.
+    /// Rolls back any open transaction that Diesel began, releases the lock, and puts the connection back into its
+    /// pool. If another task is waiting in the queue, the lock and the connection may be handed off to that task
+    /// instead.
     ///
     /// # Errors
     ///

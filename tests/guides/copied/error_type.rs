@@ -1,4 +1,4 @@
-use diesel_named_lock::NamedLockError;
+use diesel_named_lock::{NamedLockError, job::JobError};
 
 #[derive(Debug, thiserror::Error)]
 pub enum ShopError {
@@ -6,6 +6,8 @@ pub enum ShopError {
     Busy,
     #[error(transparent)]
     Lock(NamedLockError),
+    #[error(transparent)]
+    Job(#[from] JobError),
     #[error(transparent)]
     Database(#[from] diesel::result::Error),
 }

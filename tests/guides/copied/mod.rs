@@ -60,6 +60,7 @@ pub mod name_from_read {
     include!("name_from_read.rs");
 }
 pub mod nightly;
+pub mod no_statement_cache;
 pub mod payment;
 pub mod rebuild {
     use std::time::Duration;
@@ -153,6 +154,7 @@ fn each_copied_recipe_appears_verbatim_in_its_guide() {
         ("leader", "docs/leader-election.md"),
         ("name_from_read", "docs/transactions.md"),
         ("nightly", "docs/jobs.md"),
+        ("no_statement_cache", "docs/transactions.md"),
         ("no_wait", "src/lock/mod.rs"),
         ("payment", "docs/async.md"),
         ("rebuild", "docs/guards.md"),
