@@ -111,8 +111,9 @@ pub mod installation {}
 pub mod sql_and_grants {}
 
 // rustdoc does not copy the file of the page's chart, so the chart is hidden. The table above it has the same figures.
-/// <style>img[src="benchmark.svg"] { display: none }</style>
 #[doc = include_str!("../../docs/benchmarks.md")]
+///
+/// <style>img[src="benchmark.svg"] { display: none }</style>
 pub mod benchmarks {}
 
 /// Includes the README, so that the doc tests compile its examples.
