@@ -86,6 +86,23 @@ fn the_message_for_an_unsupported_plugin_names_the_user_and_the_plugin() {
     assert_one_message(&ran.stderr, "the account `ann` either does not exist or uses that plugin");
 }
 
+#[test]
+fn the_message_for_a_plugin_that_the_server_has_not_loaded_names_the_user_and_the_plugin() {
+    let server = private_server();
+    let (plugin, library, identified) = match is_mysql() {
+        true => ("auth_socket", "auth_socket.so", "WITH auth_socket"),
+        false => ("ed25519", "auth_ed25519", "VIA ed25519 USING PASSWORD('right')"),
+    };
+    let account = format!(
+        "INSTALL PLUGIN {plugin} SONAME '{library}'; CREATE USER ann IDENTIFIED {identified}; UNINSTALL PLUGIN {plugin}"
+    );
+    connect_to(&server).batch_execute(&account).unwrap();
+    let ran = finish(tool_at(&url_of("ann:right", server.tcp_url()), &["run", "x", "true"]));
+    assert_eq!(ran.status, 69, "{}", ran.stderr);
+    assert_one_message(&ran.stderr, &format!("Plugin '{plugin}' is not loaded"));
+    assert_one_message(&ran.stderr, "the account `ann` either does not exist or uses that plugin");
+}
+
 /// For an account that does not exist, MySQL asks for a plugin that differs from name to name.
 #[test]
 fn the_message_for_a_misspelt_user_names_that_user() {

@@ -43,6 +43,7 @@ const TRANSIENT_ERRORS: [u16; 14] =
 /// to an account that requires encryption.
 const DENIED: [u16; 2] = [1045, 1698];
 const SERVER_REQUIRES_ENCRYPTION: u16 = 3159;
+const PLUGIN_IS_NOT_LOADED: u16 = 1524;
 
 /// The first byte of the packet with which the server asks the client to switch to another authentication plugin.
 const AUTH_SWITCH: u8 = 0xfe;
@@ -164,12 +165,8 @@ fn explain(error: &mysql_async::Error, opts: &Opts) -> String {
     let text = root_cause(error);
     let unsupported_plugin;
     let remedy = match error {
-        // The server may also ask for such a plugin if the account does not exist.
-        mysql_async::Error::Driver(
-            DriverError::UnknownAuthPlugin { .. }
-            | DriverError::MysqlOldPasswordDisabled
-            | DriverError::CleartextPluginDisabled,
-        ) => {
+        // The server may also pick such a plugin if the account does not exist.
+        _ if is_unsupported_plugin(error) => {
             unsupported_plugin = format!(
                 "the account `{}` either does not exist or uses that plugin: check the user name, or use an account \
                  with another plugin",
@@ -188,6 +185,20 @@ fn explain(error: &mysql_async::Error, opts: &Opts) -> String {
         _ => tls::remedy(&text),
     };
     remedy.map(|remedy| format!("{}; {remedy}", text.trim_end_matches('.'))).unwrap_or(text)
+}
+
+/// Returns whether the login needs an authentication plugin that the driver can't use, or that the server has not
+/// loaded.
+fn is_unsupported_plugin(error: &mysql_async::Error) -> bool {
+    match error {
+        mysql_async::Error::Driver(
+            DriverError::UnknownAuthPlugin { .. }
+            | DriverError::MysqlOldPasswordDisabled
+            | DriverError::CleartextPluginDisabled,
+        ) => true,
+        mysql_async::Error::Server(error) => error.code == PLUGIN_IS_NOT_LOADED,
+        _ => false,
+    }
 }
 
 fn is_denied(error: &mysql_async::Error) -> bool {
