@@ -6,6 +6,7 @@ use std::fs;
 use diesel::{MysqlConnection, connection::SimpleConnection};
 use diesel_async::{AsyncConnection, AsyncMysqlConnection};
 use tempfile::NamedTempFile;
+use test_server::Server;
 use testkit::{challenges::ChallengeRelay, common::*, program::Program};
 
 use crate::{authentication::has_parsec, fixture::*, login::url_of, top::Top};
@@ -13,6 +14,13 @@ use crate::{authentication::has_parsec, fixture::*, login::url_of, top::Top};
 /// Runs `test` once per plugin, on a new server where the account `app` has the password `right`. The closure also gets
 /// a root connection that holds the lock `held`.
 fn with_each_plugin(test: impl Fn(&str, &ChallengeRelay, MysqlConnection)) {
+    with_each_plugin_behind(ChallengeRelay::to, test);
+}
+
+fn with_each_plugin_behind(
+    relay: fn(&Server) -> ChallengeRelay,
+    test: impl Fn(&str, &ChallengeRelay, MysqlConnection),
+) {
     if is_mysql() {
         return skip("MariaDB");
     }
@@ -26,7 +34,7 @@ fn with_each_plugin(test: impl Fn(&str, &ChallengeRelay, MysqlConnection)) {
              GRANT SELECT, PROCESS ON *.* TO app; DO GET_LOCK('held', 0)"
         ))
         .unwrap();
-        test(plugin, &ChallengeRelay::to(&server), root);
+        test(plugin, &relay(&server), root);
     }
 }
 
@@ -34,7 +42,7 @@ fn with_each_plugin(test: impl Fn(&str, &ChallengeRelay, MysqlConnection)) {
 /// the bug in `docs/deployments.md`.
 #[test]
 fn the_driver_fails_a_login_whose_challenge_ends_in_zero() {
-    with_each_plugin(|_, relay, _| {
+    with_each_plugin_behind(ChallengeRelay::with_genuine_zeros, |_, relay, _| {
         let runtime = tokio::runtime::Runtime::new().unwrap();
         relay.end_in_zero(1);
         for succeeds in [false, true] {

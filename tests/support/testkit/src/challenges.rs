@@ -32,8 +32,27 @@ struct Logins {
     zero_until: AtomicU32,
 }
 
+/// How the proxy gets a challenge that ends in a zero byte.
+#[derive(Clone, Copy, PartialEq)]
+enum Zeros {
+    Forged,
+    Genuine,
+}
+
 impl ChallengeRelay {
+    /// Starts a proxy that makes a zero challenge by overwriting the challenge's last byte. The driver drops that byte,
+    /// so the login fails just as it would with a genuine zero challenge.
     pub fn to(server: &Server) -> Self {
+        Self::start(server, Zeros::Forged)
+    }
+
+    /// Starts a proxy that reconnects until the server itself sends a zero challenge. That takes 256 connections on
+    /// average, so on a busy machine it can exceed a client's time limit for a login.
+    pub fn with_genuine_zeros(server: &Server) -> Self {
+        Self::start(server, Zeros::Genuine)
+    }
+
+    fn start(server: &Server, zeros: Zeros) -> Self {
         let (listener, upstream) = (TcpListener::bind(("127.0.0.1", 0)).expect("a free port"), address(server));
         let own = listener.local_addr().expect("an address");
         let url = server.tcp_url().replace(&upstream.to_string(), &own.to_string());
@@ -41,9 +60,9 @@ impl ChallengeRelay {
         let relay = Self { url, logins: logins.clone() };
         thread::spawn(move || {
             for client in listener.incoming().flatten() {
-                let ends_in_zero = logins.zero_until.load(SeqCst) > logins.count.fetch_add(1, SeqCst);
+                let zero = (logins.zero_until.load(SeqCst) > logins.count.fetch_add(1, SeqCst)).then_some(zeros);
                 thread::spawn(move || {
-                    let Ok(server) = connect_until_challenge_matches(&client, upstream, ends_in_zero) else { return };
+                    let Ok(server) = connect_until_challenge_matches(&client, upstream, zero) else { return };
                     thread::scope(|scope| {
                         scope.spawn(|| pump(&server, &client));
                         pump(&client, &server);
@@ -70,21 +89,23 @@ impl ChallengeRelay {
 }
 
 /// Opens connections to the server, and replays the client's first packet on each, until the server sends a suitable
-/// challenge. `ends_in_zero` says whether the challenge must end in a zero byte or must not. Returns the last
-/// connection.
+/// challenge. If `zero` is `None`, the challenge must not end in a zero byte. Returns the last connection.
 fn connect_until_challenge_matches(
     mut client: &TcpStream,
     upstream: SocketAddr,
-    ends_in_zero: bool,
+    zero: Option<Zeros>,
 ) -> io::Result<TcpStream> {
     let mut server = TcpStream::connect(upstream)?;
     client.write_all(&read_packet(&mut server)?)?;
     let first = read_packet(&mut client)?;
     loop {
         server.write_all(&first)?;
-        let response = read_packet(&mut server)?;
+        let mut response = read_packet(&mut server)?;
         let is_challenge = response[4] == 0xfe;
-        if !is_challenge || response.ends_with(&[0]) == ends_in_zero {
+        if is_challenge && zero == Some(Zeros::Forged) {
+            *response.last_mut().expect("a challenge") = 0;
+        }
+        if !is_challenge || response.ends_with(&[0]) == zero.is_some() {
             return client.write_all(&response).map(|()| server);
         }
         // Wait for the server to close this connection. Otherwise the discarded connections could pile up and reach the
