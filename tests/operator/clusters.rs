@@ -11,9 +11,9 @@ use test_server::{Server, galera_library};
 use testkit::{
     backend::DbConnection,
     clusters::{
-        assert_both_grant, connect_to, galera,
+        assert_both_grant, assert_follows, connect_to, galera,
         group::{Mode, start_group},
-        replicas::{primary_and_replicas, promote},
+        replicas::{pause_replication, primary_and_replicas, promote},
     },
     common::*,
 };
@@ -29,6 +29,32 @@ fn a_replica_is_reported_as_a_danger_and_grants_a_lock_that_is_held_on_the_prima
     assert_finding(&report, Topic::ReadOnly, Severity::Danger, "`read_only`");
     assert_eq!(server_report(&mut on_primary).unwrap().max_severity(), Severity::Info);
     assert_both_grant(&mut on_primary, &mut on_replica);
+}
+
+/// `docs/transactions.md` warns of this under "Where to read".
+#[test]
+fn a_refund_is_paid_twice_if_sections_check_on_a_lagging_replica_but_once_if_they_check_on_their_connection() {
+    let [primary, replica] = primary_and_replicas();
+    let [mut on_primary, mut on_replica] = [&primary, &replica].map(connect_to);
+    on_primary.batch_execute("CREATE TABLE payments (refund INT)").unwrap();
+    assert_follows(&mut on_primary, &mut on_replica);
+    pause_replication(&replica);
+
+    let payments_of = |refund: u32, conn: &mut DbConnection| {
+        number(conn, &format!("SELECT COUNT(*) AS number FROM payments WHERE refund = {refund}")).unwrap()
+    };
+    for (refund, checks_on_replica, expected) in [(1, true, 2), (2, false, 1)] {
+        for _request in 0..2 {
+            let outcome = connect_to(&primary).with_named_lock(format!("refund:{refund}"), AMPLE_TIME, |conn| {
+                if payments_of(refund, if checks_on_replica { &mut on_replica } else { conn }) > 0 {
+                    return Ok(());
+                }
+                conn.batch_execute(&format!("INSERT INTO payments VALUES ({refund})"))
+            });
+            assert_eq!(outcome, Ok(()));
+        }
+        assert_eq!(payments_of(refund, &mut on_primary), expected, "checks on the replica: {checks_on_replica}");
+    }
 }
 
 /// `docs/deployments.md` warns that a section on a demoted primary can overlap with one on the new primary.

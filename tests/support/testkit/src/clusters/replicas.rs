@@ -30,11 +30,20 @@ pub fn primary_and_replicas<const N: usize>() -> [Server; N] {
     servers
 }
 
+/// Stops `replica` from applying the primary's changes, so that it lags behind.
+pub fn pause_replication(replica: &Server) {
+    connect_to(replica).batch_execute(&format!("STOP {} SQL_THREAD", replica_keyword(replica))).unwrap();
+}
+
 /// Stops replication on `replica`, and makes it writable.
 pub fn promote(replica: &Server) {
-    let word = if replica.product().is_mariadb() { "SLAVE" } else { "REPLICA" };
+    let word = replica_keyword(replica);
     let promote = format!("STOP {word}; RESET {word} ALL; SET GLOBAL read_only = OFF");
     connect_to(replica).batch_execute(&promote).unwrap();
+}
+
+fn replica_keyword(server: &Server) -> &'static str {
+    if server.product().is_mariadb() { "SLAVE" } else { "REPLICA" }
 }
 
 fn port_of(server: &Server) -> String {
