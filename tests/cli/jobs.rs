@@ -5,7 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use diesel::connection::SimpleConnection;
 use diesel_named_lock::job::{JobError, JobOutcome, SingletonJob};
 use testkit::{
-    common::{id, is_mysql, skip},
+    common::{id, is_mysql, skip, unique_name},
     database::database,
 };
 
@@ -49,7 +49,7 @@ fn a_start_time_that_was_manually_set_before_1970_is_listed() {
     let database = database();
     init(&database, &["--jobs"]);
     let mut conn = database.connect();
-    let report = SingletonJob::new("shop:report").unwrap().once_for("2026-11-26");
+    let report = SingletonJob::new(unique_name("report")).unwrap().once_for("2026-11-26");
     assert!(matches!(report.run(&mut conn, |_| Ok::<_, JobError>(())), Ok(JobOutcome::Ran(()))));
     conn.batch_execute("UPDATE named_lock_ledger SET started_at = '1000-01-01'").unwrap();
     let listed = finish(tool_at(&database.url, &["jobs"]));
