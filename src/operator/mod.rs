@@ -1,4 +1,4 @@
-//! Tools for operators: see who holds which lock, check whether named locks are safe on a server, and kill the session
+//! Tools for operators: see who holds which lock, look for dangers to named locks on a server, and kill the session
 //! that holds a lock.
 //!
 //! The equivalent functions for `diesel-async` connections are in `nonblocking::operator`.

@@ -175,7 +175,7 @@ pub fn kill_holder<C: AnyConnection>(
     }
 }
 
-/// Checks whether named locks are safe on the server that `conn` is connected to.
+/// Looks for dangers to named locks on the server that `conn` is connected to.
 ///
 /// See the blocking [`server_report`](fn@crate::operator::server_report) for the list of checks and for their
 /// limitations.
