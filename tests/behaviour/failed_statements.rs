@@ -242,6 +242,47 @@ fn a_failed_transaction_of_a_guard_can_be_retried() {
     });
 }
 
+#[test]
+fn a_query_that_failed_on_a_guard_can_be_retried_in_its_transaction() {
+    assert_no_hang(|| {
+        let mut guard = lock().acquire(connect()).unwrap();
+        assert!(failing_query(&mut *guard).is_err());
+        assert_eq!(guard.transaction(succeeding_query), Ok(1.0));
+    });
+}
+
+#[test]
+fn a_query_that_failed_on_a_pooled_guard_can_be_retried_in_its_transaction() {
+    assert_no_hang(|| {
+        let mut guard = NamedLockPool::new(pool_of_one()).acquire(&lock()).unwrap();
+        assert!(failing_query(&mut *guard).is_err());
+        assert_eq!(guard.transaction(succeeding_query), Ok(1.0));
+    });
+}
+
+#[test]
+fn set_transaction_applies_to_a_guards_transaction_that_clears_the_cache() {
+    let database = database();
+    let mut guard = lock().acquire(database.connect()).unwrap();
+    guard.batch_execute("CREATE TABLE orders (id INT)").unwrap();
+    let insert = |conn: &mut DbConnection| conn.batch_execute("INSERT INTO orders VALUES (1)");
+    assert!(failing_query(&mut *guard).is_err());
+    guard.batch_execute("SET TRANSACTION READ ONLY").unwrap();
+    let refused = guard.transaction(insert).unwrap_err();
+    assert!(refused.to_string().contains("READ ONLY"), "{refused}");
+    assert_eq!(guard.transaction(insert), Ok(()));
+}
+
+#[test]
+fn without_a_failure_a_guards_transaction_sends_no_more_than_diesels() {
+    let (lock, pool) = (lock().wait_forever(), pool_of_one());
+    let guard = || lock.acquire(pool.get().unwrap()).unwrap();
+    let ours = || assert_eq!(guard().transaction(succeeding_query), Ok(1.0));
+    let diesels = || assert_eq!(Connection::transaction(&mut *guard(), succeeding_query), Ok(1.0));
+    warm_up(diesels);
+    assert_eq!(round_trips_on(&pool, ours), round_trips_on(&pool, diesels));
+}
+
 /// Runs each query in its own section of a `NamedLockPool`. Each section hands the lock and the connection to the next
 /// section. Returns the results, and the number of statements that the session has prepared.
 fn hand_off_between(is_grouped: bool, queries: &[Query]) -> (Vec<QueryResult<f64>>, i64) {

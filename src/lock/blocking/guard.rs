@@ -137,7 +137,8 @@ impl<C: AnyConnection> NamedLockGuard<C> {
     /// Runs `work` inside a transaction, as Diesel's `transaction` does.
     ///
     /// As in [`run_transaction`](NamedLock::run_transaction), the crate retries an interrupted `ROLLBACK`, and
-    /// [clears the statement cache](crate::docs::transactions#after-a-failed-statement) after a failed statement.
+    /// [clears the statement cache](crate::docs::transactions#after-a-failed-statement) after a failed statement. So
+    /// `work` may retry a query that has failed directly on the guard, unless you have your own `Instrumentation`.
     ///
     /// # Errors
     ///

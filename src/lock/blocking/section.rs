@@ -111,12 +111,13 @@ impl<P: BlockingAccess> ActiveSection<P> {
         self.finish(result).1
     }
 
-    /// Runs `work` in a transaction, on behalf of a guard. If a statement has failed, clears the statement cache
-    /// immediately instead of at the release, because the guard's owner may retry the transaction.
+    /// Runs `work` in a transaction, on behalf of a guard. If a statement has failed, clears the statement cache both
+    /// before and after the transaction, because the guard's owner may retry that statement before the release.
     pub(crate) fn transaction<T, E: From<Error>>(
         &mut self,
         work: impl FnOnce(&mut P::Target) -> Result<T, E>,
     ) -> Result<T, E> {
+        self.clear_cache_if_failed();
         let result = transaction(self.conn(), false, work);
         self.note_result(&result);
         self.clear_cache_if_failed();
