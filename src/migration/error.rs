@@ -19,7 +19,7 @@ use crate::error::NamedLockError;
 /// # fn start(conn: &mut MysqlConnection) {
 /// match conn.run_pending_migrations_locked(MIGRATIONS, Duration::from_secs(600)) {
 ///     Ok(ran) => println!("{} migrations run", ran.len()),
-///     Err(MigrationError::Failed { version, .. }) => eprintln!("the schema may be half-way in {version}"),
+///     Err(error @ MigrationError::Failed { .. }) => eprintln!("the database may need a repair: {error}"),
 ///     Err(error) => eprintln!("{error}"),
 /// }
 /// # }
@@ -50,16 +50,16 @@ pub enum MigrationError {
     /// A migration failed, or its session was killed in the middle of it. **A part of it may be in place**: MySQL
     /// commits each `CREATE`, `ALTER` and `DROP` by itself.
     ///
-    /// The next run starts this migration from its beginning, which fails if a statement can't be repeated. The error's
-    /// message says how to recover.
+    /// **Don't retry before you have [repaired the database](crate::docs::migrations#repairing-a-failed-migration).**
+    /// The next run starts this migration from its beginning, which can change the data twice. Another revert or redo
+    /// may revert the previous migration. The error's message summarises the repair, but its `Debug` output does not.
     ///
     /// If you called a method of [`MigrationExt`](super::MigrationExt), it has killed the session, because the
     /// session's state is unknown. Use a new connection.
     #[error(
-        "migration {name} failed to {step} (version {version}; completed before it: {}), and may be partly applied: \
-         {} on a new connection; the cause: {source}",
+        "migration {name} failed to {step} (version {version}; completed before it: {}): {source}; {}",
         listed(.done),
-        advice(.version, .source.as_ref())
+        advice(*.step, .version, .source.as_ref())
     )]
     #[non_exhaustive]
     Failed {
@@ -131,20 +131,49 @@ impl fmt::Display for Step {
     }
 }
 
-/// Returns the advice for the message of a failed migration.
+/// Returns the advice for the message of a failed migration. The advice must be safe for someone who reads nothing else.
 ///
-/// Users must not undo this crate's own migrations, because that would reset the fencing tokens. An application's copy
-/// of such a migration may have any version, so copies are recognised by a table or constraint that the error names.
-fn advice(version: &MigrationVersion<'_>, cause: &dyn Error) -> &'static str {
+/// The failed step may be half of a redo. Once `version` is no longer recorded, repeating that call would revert the
+/// previous migration, so the advice is never just to try again.
+fn advice(step: Step, version: &MigrationVersion<'_>, cause: &dyn Error) -> String {
+    const KEEP_TABLES: &str = "keep the tables of diesel-named-lock, which hold its tokens and runs";
+    const RUN_PENDING: &str = "run the pending migrations on a new connection, never a redo";
+    let is_own = versions::is_own(version);
+    let repair = match step {
+        Step::Run if is_own => {
+            return format!(
+                "{KEEP_TABLES}; its current migrations are safe to repeat, so remove the cause (such as a long \
+                 transaction, a copy of its old SQL, or an upgrade without `GRANT CREATE, ALTER, SELECT` on these \
+                 tables) and {RUN_PENDING}"
+            );
+        }
+        Step::Run => format!(
+            "compare the schema and the data with its up.sql, and undo any repeats by other attempts; unless \
+             `__diesel_schema_migrations` lists version {version}, either undo what took effect, or apply the rest \
+             and insert that version; then {RUN_PENDING}"
+        ),
+        Step::Revert => format!(
+            "compare the schema and the data with its down.sql, and undo any repeats by other attempts; if \
+             `__diesel_schema_migrations` still lists version {version}, either undo what took effect and retry on a \
+             new connection, or apply the rest and delete that version; once it is gone, don't revert or redo again"
+        ),
+    };
+    let keep_tables = if is_own || names_own_table(cause) { format!("{KEEP_TABLES}; ") } else { String::new() };
+    format!(
+        "{keep_tables}the SQL may have partly taken effect, so don't retry yet: stop all migrating processes, and wait \
+         until their sessions have ended on the server; {repair} (see \
+         docs/migrations.md#repairing-a-failed-migration in diesel-named-lock)"
+    )
+}
+
+/// Returns whether the error names one of this crate's tables or constraints.
+///
+/// The migration may then be an application's copy of one of ours, under another version. Undoing such a copy would
+/// reset the fencing tokens. But the migration may also contain any other SQL, so it is not known to be safe to repeat.
+fn names_own_table(cause: &dyn Error) -> bool {
     const OWN_NAMES: [&str; 3] = ["named_lock_fences", "named_lock_ledger", "named_lock_key_is_running_elsewhere"];
     let cause = cause.to_string();
-    if versions::is_own(version) || OWN_NAMES.iter().any(|name| cause.contains(name)) {
-        "keep the tables of diesel-named-lock, which hold its tokens and runs; its current migrations are safe to repeat, so remove \
-         the cause (such as a long transaction, a copy of its old SQL, or an upgrade without `GRANT CREATE, ALTER, SELECT` on \
-         these tables) and try again"
-    } else {
-        "compare the schema with its SQL, undo or finish that part by hand, then try again"
-    }
+    OWN_NAMES.iter().any(|name| cause.contains(name))
 }
 
 fn listed(done: &[MigrationVersion<'_>]) -> String {

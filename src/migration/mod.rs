@@ -15,7 +15,9 @@
 //!
 //! fn main() -> Result<(), Box<dyn std::error::Error>> {
 //!     let pool = Pool::new(ConnectionManager::<MysqlConnection>::new("mysql://app@127.0.0.1/shop"))?;
-//!     for version in pool.get()?.run_pending_migrations_locked(MIGRATIONS, Duration::from_secs(600))? {
+//!     let ran = pool.get()?.run_pending_migrations_locked(MIGRATIONS, Duration::from_secs(600));
+//!     // The error's message explains the repair, but `main` would print only the error's fields.
+//!     for version in ran.map_err(|error| error.to_string())? {
 //!         println!("this process ran {version}");
 //!     }
 //!     Ok(())
@@ -50,7 +52,7 @@
 //! To use a different lock name, put `NamedLock::new("shop:schema")?.idle_limit(migration::IDLE_LIMIT)` in place of
 //! `database_lock(conn)?`. Without that [idle limit](IDLE_LIMIT), a host that vanishes keeps the lock until
 //! `wait_timeout` expires, by default after 8 hours. Unlike `MigrationExt`, your own section keeps the limit of 30
-//! seconds whatever its timeout, so [raise the limit](IDLE_LIMIT) if a migration is not safe to repeat.
+//! seconds whatever its timeout, so [raise the limit](IDLE_LIMIT) if a migration must survive a longer stall.
 //!
 //! # What a migration leaves in its session
 //!
@@ -125,7 +127,8 @@
 //! * **A migration is not atomic.** MySQL commits each `CREATE`, `ALTER` and `DROP` by itself (MySQL manual,
 //!   "Statements That Cause an Implicit Commit"). If a migration fails, or its session dies half-way, the statements
 //!   that have already run stay in effect. [`MigrationError::Failed`] names the migration's version, in this process
-//!   and in each later process that fails at the same migration.
+//!   and in each later process that fails at the same migration. Each of those processes repeats the statements, unless
+//!   you [prevent that](crate::docs::migrations#a-migration-that-must-not-repeat).
 //! * **A killed process may leave a migration that is done but not recorded.** Diesel sends `up.sql` as one batch, and
 //!   the server may execute the batch although the client is gone. In our tests, MariaDB finished the batch and MySQL
 //!   stopped at the next statement. The lock stays held until the session has ended, so no other process migrates in

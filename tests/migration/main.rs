@@ -9,14 +9,17 @@ mod locks;
 #[cfg(feature = "async")]
 mod nonblocking;
 mod own_tables;
+mod prices;
 mod process;
 mod proxysql;
 mod race;
+mod repair;
 mod restored;
 mod revert;
 mod sessions;
 mod sets;
 mod stalls;
+mod started_marker;
 mod startup;
 mod tenants;
 mod upgrade;

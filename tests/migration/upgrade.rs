@@ -127,7 +127,9 @@ fn if_a_copy_of_the_crates_old_sql_fails_the_error_advises_keeping_the_tables() 
         let copy = migrations(&[("1_locks", sql, "")]);
         let error =
             database.connect().run_pending_migrations_locked(source(&copy), AMPLE_TIME).unwrap_err().to_string();
-        assert!(error.contains("keep the tables") && !error.contains("undo"), "{error}");
+        // The crate can't tell a copy from an application's own migration, so the usual repair follows.
+        let (before_repair, _) = error.split_once("don't retry").expect(&error);
+        assert!(before_repair.contains("keep the tables") && !error.contains("safe to repeat"), "{error}");
     }
 }
 

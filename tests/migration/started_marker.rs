@@ -1,0 +1,83 @@
+//! Tests the recipe "A migration that must not repeat" in docs/migrations.md.
+
+use diesel_migrations::MigrationHarness;
+use testkit::common::*;
+
+use crate::{fixture::*, prices::*, process::Process};
+
+fn delete_marker() -> String {
+    guides_sql("DELETE FROM __started_migrations")
+}
+
+/// Returns a shop whose migration 2 consists of the recipe and the statements `up`.
+fn marked_shop(up: &[&str]) -> Shop {
+    let insert_marker = guides_sql("INSERT INTO __started_migrations");
+    let shop = Shop::new(&[&insert_marker, &up.join(";")], &[DROP_KEY, FROM_CENTS, &delete_marker()]);
+    shop.execute(&[&guides_sql("CREATE TABLE __started_migrations")]);
+    shop
+}
+
+/// Asserts that neither this crate nor Diesel's own harness repeats the migration.
+#[track_caller]
+fn assert_repeat_is_refused(shop: &Shop) {
+    const REFUSAL: &str = "Duplicate entry 'prices in cents'";
+    assert!(include_str!("../../docs/migrations.md").contains(REFUSAL));
+    let locked = shop.run().unwrap_err().to_string();
+    let plain = shop.database.connect().run_pending_migrations(source(&shop.folder)).unwrap_err().to_string();
+    assert!(locked.contains(REFUSAL) && plain.contains(REFUSAL), "{locked}\n{plain}");
+    assert_eq!(shop.price(), 500);
+}
+
+#[test]
+fn three_processes_change_the_data_once_and_a_complete_undo_allows_another_run() {
+    for in_transaction in [true, false] {
+        let shop = marked_shop(&[TO_CENTS, ADD_KEY]);
+        shop.write("metadata.toml", &format!("run_in_transaction = {in_transaction}"));
+        shop.fail_in_three_processes();
+        shop.execute(&[REMOVE_DUPLICATE]);
+        assert_repeat_is_refused(&shop);
+        shop.execute(&[FROM_CENTS, &delete_marker()]);
+        shop.assert_next_start_is_correct();
+    }
+}
+
+#[test]
+fn the_migration_of_a_killed_process_is_not_repeated() {
+    let gate = unique_name("gate");
+    let gate_holder = hold_elsewhere(&gate);
+    let shop = marked_shop(&[TO_CENTS, REMOVE_DUPLICATE, ADD_KEY, &format!("DO GET_LOCK('{gate}', 60)")]);
+    let mut process = Process::start(&shop.database, &shop.folder);
+    process.proceed();
+    wait_until("the migration to commit", || shop.price() == 500);
+    wait_until_waiting(process.connection_id);
+    process.kill();
+    drop(gate_holder);
+    assert_repeat_is_refused(&shop);
+}
+
+#[test]
+fn a_migration_whose_connection_broke_is_not_repeated() {
+    let shop = marked_shop(&["DROP TABLE IF EXISTS other", TO_CENTS]);
+    shop.break_connection_during("UPDATE", "products", || ());
+    assert_repeat_is_refused(&shop);
+}
+
+#[test]
+fn a_failed_migration_without_ddl_needs_no_repair() {
+    let shop = marked_shop(&[TO_CENTS, "INSERT INTO products VALUES (2, 8, 900)"]);
+    shop.run().unwrap_err();
+    shop.execute(&[REMOVE_DUPLICATE]);
+    shop.assert_next_start_is_correct();
+}
+
+#[test]
+fn a_migration_that_was_finished_by_hand_can_be_redone_and_reverted() {
+    let shop = marked_shop(&[TO_CENTS, ADD_KEY]);
+    shop.run().unwrap_err();
+    shop.execute(&[REMOVE_DUPLICATE, ADD_KEY, &guides_sql("INSERT INTO __diesel_schema_migrations")]);
+    shop.redo().unwrap();
+    assert_eq!(shop.price(), 500);
+    shop.revert().unwrap();
+    shop.assert_reverted();
+    shop.assert_next_start_is_correct();
+}
