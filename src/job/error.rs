@@ -15,6 +15,11 @@ type Diesel = diesel::result::Error;
 
 pub(super) const MAX_KEY_BYTES: usize = 255;
 
+/// The advice for a missing ledger. It names the SQL, because a migration that is already recorded does not run again.
+const CREATE_LEDGER: &str = "select the right database; if the table is missing, run this crate's \
+                             `migrations/00000000000002-namedlock_create_named_lock_ledger/up.sql` (in an empty \
+                             ledger, every job and key is due)";
+
 /// An error of a [`SingletonJob`](crate::job::SingletonJob). The message names the job, and says what happened and what
 /// to do.
 ///
@@ -89,8 +94,7 @@ pub enum JobError {
     /// closure has not run.
     #[error(
         "job `{job}` has not run: the connection has no database, or that has no table `named_lock_ledger` that this \
-         account may see; run this crate's migration `00000000000002-namedlock_create_named_lock_ledger` \
-         (`diesel_named_lock::migration::MIGRATIONS`, feature `migrations`, or the SQL in its folder `migrations/`)"
+         account may see; {CREATE_LEDGER}; grant `SELECT, INSERT, UPDATE ON named_lock_ledger`"
     )]
     #[non_exhaustive]
     NoLedger {
@@ -122,6 +126,11 @@ pub enum JobError {
     /// ledger. If the write was lost, the ledger shows the run as abandoned, and by default the job is immediately due
     /// again. Call [`status`](super::SingletonJob::status) to find out whether the end was recorded.
     ///
+    /// If you have checked that the work is complete, you can record it by running the job with an empty closure. Use a
+    /// new connection, and leave out the options that delay or limit retries. **The empty run must be for the same key
+    /// or period**, because it would otherwise mark later work as done. A call in the last 10 seconds of a period may
+    /// already count for the next one.
+    ///
     /// This error occurs if the connection breaks. It also occurs if the closure leaves the session in one of these
     /// states, in which the end of the run can't be recorded:
     ///
@@ -134,7 +143,10 @@ pub enum JobError {
     ///   lost.
     #[error(
         "job `{job}` has run and succeeded, but its ledger did not confirm that and may show the run as abandoned and \
-         due again: {source}"
+         due again: {source}; if the work is complete, record it by running the job with an empty closure, on a new \
+         connection and without `retry_backoff`, `retry_abandoned_after` and `max_attempts`; do so only for the same \
+         key, or while the period or interval in which the run started has at least a minute left, or you would skip \
+         the next run"
     )]
     #[non_exhaustive]
     NotRecorded {
@@ -282,8 +294,8 @@ impl From<JobError> for Diesel {
 pub enum LedgerError {
     /// The ledger table does not exist, the account may not read it, or the connection has no current database.
     #[error(
-        "the connection has no database, or that has no table `named_lock_ledger` that this account may see: run this \
-         crate's migration `00000000000002-namedlock_create_named_lock_ledger`, or the SQL in its folder `migrations/`"
+        "the connection has no database, or that has no table `named_lock_ledger` that this account may see; \
+         {CREATE_LEDGER}; grant `SELECT ON named_lock_ledger`"
     )]
     #[non_exhaustive]
     NoTable {

@@ -26,6 +26,7 @@ mod outages;
 mod output;
 mod quorum;
 mod recipes;
+mod repair;
 mod rotation;
 mod router;
 mod run;

@@ -282,7 +282,7 @@ fn on_loss_kill_kills_the_command_and_on_loss_nothing_lets_it_continue() {
     killed.stdout.wait_for("ready\n");
     kill(holder(&name).expect("a holder"));
     assert_eq!(killed.status(), 76);
-    killed.stderr.wait_for("it ended with status 137");
+    killed.stderr.wait_for("the command ended with status 137");
 
     let name = unique_name("lost_and_let_be");
     let mut spared = start(&name, &["--on-loss", "nothing", "--", "sh", "-c", "echo ready; read line; echo went on"]);

@@ -47,7 +47,7 @@ impl Job {
         keys.iter().map(|key| listed["jobs"][0][key].clone()).collect()
     }
 
-    fn let_hours_pass(&self, hours: u32) {
+    pub fn let_hours_pass(&self, hours: u32) {
         let columns = ["started_at", "counts_from", "ended_at", "succeeded_at"];
         let earlier = columns.map(|column| format!("{column} = {column} - INTERVAL {hours} HOUR")).join(", ");
         self.0.connect().batch_execute(&format!("UPDATE named_lock_ledger SET {earlier}")).unwrap();

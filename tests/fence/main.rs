@@ -10,5 +10,6 @@ mod interrupted;
 #[cfg(feature = "async")]
 mod nonblocking;
 mod processes;
+mod repair;
 mod tokens;
 mod uncommitted;

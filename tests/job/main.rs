@@ -25,6 +25,7 @@ mod old_table;
 mod per_database;
 mod periods;
 mod processes;
+mod repair;
 mod retries;
 mod sessions;
 mod simulation;

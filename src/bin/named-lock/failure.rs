@@ -7,6 +7,12 @@ use diesel_named_lock::{LockName, NamedLockError, job::JobError};
 
 use crate::{exit_status, output::print_stderr};
 
+/// The advice for a job whose command has succeeded, but whose success may be missing from the ledger.
+pub const RECORD_SUCCESS: &str = "if the work is complete, record it by repeating this call with `true` as its \
+                                  command, and without --retry-backoff and --max-attempts; do so only for the same \
+                                  key, or while the period in which the run started has at least a minute left, or \
+                                  you would skip the next run";
+
 /// The message and the exit status with which the program ends when it can't do what the user asked for.
 #[derive(Debug, PartialEq, thiserror::Error)]
 #[error("{text}")]
@@ -32,9 +38,24 @@ impl Failure {
         Self::unavailable("the server does not respond: it is unreachable or overloaded, or a table is locked")
     }
 
-    pub fn no_table(subject: impl Display, table: &str) -> Self {
+    pub fn no_ledger(subject: impl Display, privileges: &str) -> Self {
+        Self::no_table(subject, "named_lock_ledger", privileges, "every job and key will be due again")
+    }
+
+    /// Reports that the table of fencing tokens can't be used. `counter` is the lock whose token was requested.
+    pub fn no_fences(counter: &LockName) -> Self {
+        let if_dropped = format!(
+            "use no lock until it has a row with its lower-case name (here `{}`) and a token above any that was issued",
+            counter.as_str().to_lowercase()
+        );
+        Self::no_table("--fenced", "named_lock_fences", "SELECT, INSERT, UPDATE", &if_dropped)
+    }
+
+    fn no_table(subject: impl Display, table: &str, privileges: &str, if_dropped: &str) -> Self {
         Self::unavailable(format!(
-            "{subject} needs a database with an up-to-date table `{table}` that this account may use: run `named-lock init --apply`"
+            "{subject} needs a database with an up-to-date table `{table}` that this account may use: name the right \
+             database; as an administrator, run `named-lock init --apply` and grant `{privileges} ON {table}`; if the \
+             table was dropped, {if_dropped}"
         ))
     }
 
@@ -70,8 +91,12 @@ impl From<JobError> for Failure {
             }
             JobError::OtherKeyRunning { .. } => Self { status: exit_status::NOT_ACQUIRED, text: error.to_string() },
             JobError::NoLedger { job, .. } | JobError::OutdatedLedger { job, .. } => {
-                Self::no_table(format!("job `{job}`"), "named_lock_ledger")
+                Self::no_ledger(format!("job `{job}`"), "SELECT, INSERT, UPDATE")
             }
+            JobError::NotRecorded { job, source, .. } => Self::unavailable(format!(
+                "job `{job}` has run and succeeded, but its ledger did not confirm that and may show the run as \
+                 abandoned and due again: {source}; {RECORD_SUCCESS}"
+            )),
             error => Self::unavailable(error),
         }
     }

@@ -31,7 +31,7 @@ pub async fn jobs(options: &JobsOptions) -> Result<u8, Failure> {
     }
     let mut conn = options.server.address()?.connect().await?;
     let mut entries = with_response_limit(read_ledger(&mut conn)).await?.map_err(|error| match error {
-        LedgerError::NoTable { .. } => Failure::no_table("`jobs`", "named_lock_ledger"),
+        LedgerError::NoTable { .. } => Failure::no_ledger("`jobs`", "SELECT"),
         error => Failure::unavailable(error),
     })?;
     entries.retain(|entry| options.name.as_ref().is_none_or(|name| entry.job == name.as_str()));

@@ -26,7 +26,7 @@ use super::{
 };
 use crate::{
     exit_status,
-    failure::Failure,
+    failure::{Failure, RECORD_SUCCESS},
     jobs::EXIT_STATUS_PREFIX,
     output::print_stderr,
     server::{Address, RESPONSE_LIMIT, with_response_limit},
@@ -110,7 +110,11 @@ pub async fn attempt(
         stuck = watchdog.expired(phases) => stuck,
     };
     let Phase::Ended(status) = stuck else { return Err(NotRun::Disconnected(Failure::no_response())) };
-    let risk = if job.is_some() { "the job may run again" } else { "the lock may have been lost" };
+    let risk = match job {
+        Some(_) if status == exit_status::OK => &format!("the job may run again; {RECORD_SUCCESS}"),
+        Some(_) => "the job may run again",
+        None => "the lock may have been lost",
+    };
     Ok(report_loss(&format!("the server has not confirmed the end of `{}`: {risk}", options.name()), status))
 }
 
@@ -256,7 +260,7 @@ impl Attempt<'_> {
         let turnstile = LockName::new(format!("{held}:shared#wait")).ok().filter(|_| self.options.exclusive);
         match fence::next_token(conn, turnstile.as_ref().unwrap_or(held)).await {
             Ok(token) => Ok(token.to_string()),
-            Err(FenceError::NoTable { .. }) => Err(Failure::no_table("--fenced", "named_lock_fences")),
+            Err(FenceError::NoTable { name, .. }) => Err(Failure::no_fences(&name)),
             Err(error) => Err(Failure::unavailable(error)),
         }
     }
@@ -333,6 +337,6 @@ fn report(command_outcome: CommandOutcome, released: Result<(), Failure>, name: 
 }
 
 fn report_loss(text: &str, status: u8) -> u8 {
-    print_stderr(format!("{text} (it ended with status {status})"));
+    print_stderr(format!("{text} (the command ended with status {status})"));
     exit_status::LOST
 }

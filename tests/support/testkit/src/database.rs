@@ -49,6 +49,11 @@ impl Database {
 
     /// Connects as a new account that has only these grants, such as `SELECT ON goods`.
     pub fn connect_with_grants(&self, grants: &[&str]) -> DbConnection {
+        DbConnection::establish(&self.url_with_grants(grants)).expect("a connection of a new account")
+    }
+
+    /// Creates an account that has only these grants, and returns the database's URL for that account.
+    pub fn url_with_grants(&self, grants: &[&str]) -> String {
         let (account, mut root) = (unique_name("user"), self.connect());
         for host in ["localhost", "%"] {
             root.batch_execute(&format!("CREATE USER {account}@'{host}'")).expect("CREATE USER");
@@ -58,7 +63,7 @@ impl Database {
         }
         let mut url = Url::parse(&self.url).expect("the database's URL");
         url.set_username(&account).and(url.set_password(None)).expect("a URL with a host");
-        DbConnection::establish(url.as_str()).expect("a connection of a new account")
+        url.into()
     }
 
     pub fn pool_of_one(&self) -> Pool<Manager> {

@@ -1,0 +1,54 @@
+//! Follows the advice for lost tokens, a dropped table and a missing grant.
+
+use diesel::connection::SimpleConnection;
+use diesel_named_lock::fence::FenceError;
+use testkit::{backend::DbConnection, common::*};
+
+use crate::fixture::*;
+
+/// Runs the SQL in the documentation of the module `fence`, for the lock `name`.
+fn raise_tokens(conn: &mut DbConnection, name: &str) {
+    let (_, rest) = include_str!("../../src/fence/mod.rs").split_once("```sql").expect("SQL in the documentation");
+    let sql = rest.split_once("```").unwrap().0.replace("//!", "").replace("shop:report", &name.to_lowercase());
+    conn.batch_execute(&sql).unwrap();
+}
+
+fn no_table_message(conn: &mut DbConnection, name: &str) -> String {
+    let error = conn.with_fenced_lock(name, AMPLE_TIME, |_, _| Ok(())).unwrap_err();
+    assert!(matches!(error, FenceError::NoTable { .. }), "{error:?}");
+    error.to_string()
+}
+
+#[test]
+fn after_a_restore_the_documented_sql_raises_the_tokens_of_locks_with_and_without_a_row() {
+    let (database, old, new) = (database_with_fences(), unique_name("old"), unique_name("New"));
+    let mut conn = database.connect();
+    token(&mut conn, &old);
+    conn.batch_execute("CREATE TABLE saved AS SELECT * FROM named_lock_fences").unwrap();
+    assert_eq!(tokens(&mut conn, &[&old, &old, &new, &new, &new]), [2, 3, 1, 2, 3]);
+    conn.batch_execute("DELETE FROM named_lock_fences; INSERT INTO named_lock_fences SELECT * FROM saved").unwrap();
+    raise_tokens(&mut conn, &new);
+    assert_eq!(tokens(&mut conn, &[&old, &new]), [1_000_002, 1_000_001]);
+}
+
+#[test]
+fn the_advice_for_a_dropped_table_keeps_the_tokens_rising() {
+    let (database, name) = (database_with_fences(), unique_name("Dropped"));
+    let mut conn = database.connect();
+    let last = token(&mut conn, &name);
+    conn.batch_execute("DROP TABLE named_lock_fences").unwrap();
+    let message = no_table_message(&mut conn, &name);
+    assert!(message.contains("up.sql") && message.contains("lower-case name"), "{message}");
+    conn.batch_execute(UP).unwrap();
+    raise_tokens(&mut conn, &name);
+    assert!(token(&mut conn, &name) > last);
+}
+
+#[test]
+fn the_grant_that_the_error_names_is_sufficient() {
+    const GRANT: &str = "SELECT, INSERT, UPDATE ON named_lock_fences";
+    let (database, name) = (database_with_fences(), unique_name("denied"));
+    let message = no_table_message(&mut database.connect_with_grants(&["CREATE ON other"]), &name);
+    assert!(message.contains(GRANT), "{message}");
+    assert_eq!(token(&mut database.connect_with_grants(&[GRANT]), &name), 1);
+}

@@ -1,0 +1,69 @@
+//! Follows the advice for a run that was not recorded, a dropped ledger and a missing grant.
+
+use diesel::connection::SimpleConnection;
+use diesel_named_lock::job::{JobError, JobOutcome, SingletonJob, read_ledger};
+
+use crate::database::*;
+
+/// Runs the job at 01:00 so that its success is not recorded, and returns the error's message.
+fn run_unrecorded(job: &SingletonJob, database: &Database) -> String {
+    let mut conn = database.connect();
+    set_clock(&mut conn, HOUR);
+    let error = job.run(&mut conn, |conn| Ok(conn.batch_execute("SET SESSION TRANSACTION READ ONLY")?)).unwrap_err();
+    assert!(matches!(error, JobError::NotRecorded { .. }), "{error:?}");
+    error.to_string()
+}
+
+#[test]
+fn an_empty_run_without_retry_options_records_a_success_that_was_not_recorded() {
+    let database = database_with_ledger();
+    let mut conn = database.connect();
+    for (plain, next) in [(job("key").once_for(1), None), (job("period").once_per(DAY), Some(time(DAY)))] {
+        let job = plain.clone().retry_backoff(HOUR, HOUR).retry_abandoned_after(HOUR).max_attempts(2);
+        let message = run_unrecorded(&job, &database);
+        assert!(message.contains("an empty closure") && message.contains("without `retry_backoff`"), "{message}");
+        set_clock(&mut conn, HOUR + MINUTE);
+        assert_eq!(run(&job, &mut conn).unwrap(), not_before(time(2 * HOUR)));
+        assert_eq!(run(&plain, &mut conn).unwrap(), RAN);
+        set_clock(&mut conn, 12 * HOUR);
+        assert_eq!(run(&job, &mut conn).unwrap(), JobOutcome::NotDue { next });
+    }
+}
+
+#[test]
+fn an_empty_run_at_the_latest_advised_time_leaves_the_next_period_due() {
+    let (database, job) = (database_with_ledger(), job("late").once_per(DAY));
+    let message = run_unrecorded(&job, &database);
+    assert!(message.contains("at least a minute left"), "{message}");
+    let mut conn = database.connect();
+    set_clock(&mut conn, DAY - MINUTE);
+    assert_eq!(run(&job, &mut conn).unwrap(), RAN);
+    set_clock(&mut conn, DAY);
+    assert_eq!(assert_runs(&job, &mut conn).period, Some(time(DAY)..time(2 * DAY)));
+}
+
+#[test]
+fn the_sql_that_the_error_names_replaces_a_dropped_ledger() {
+    let (database, job) = (database_with_ledger(), job("dropped").once_per(DAY));
+    database.undo_migration();
+    let mut conn = database.connect();
+    for message in [run(&job, &mut conn).unwrap_err().to_string(), read_ledger(&mut conn).unwrap_err().to_string()] {
+        assert!(message.contains("00000000000002-namedlock_create_named_lock_ledger/up.sql"), "{message}");
+    }
+    conn.batch_execute(UP).unwrap();
+    assert_eq!(run(&job, &mut conn).unwrap(), RAN);
+}
+
+#[test]
+fn the_grants_that_the_errors_name_are_sufficient() {
+    let (database, job) = (database_with_ledger(), job("denied").once_per(DAY));
+    let mut denied = database.connect_with_grants(&["CREATE ON other"]);
+    let connect_as_advised = |message: String| {
+        let (_, rest) = message.split_once("grant `").expect(&message);
+        database.connect_with_grants(&[rest.split_once('`').unwrap().0])
+    };
+    let mut writer = connect_as_advised(run(&job, &mut denied).unwrap_err().to_string());
+    assert_eq!(run(&job, &mut writer).unwrap(), RAN);
+    let mut reader = connect_as_advised(read_ledger(&mut denied).unwrap_err().to_string());
+    assert_eq!(read_ledger(&mut reader).unwrap().len(), 1);
+}
