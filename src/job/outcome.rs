@@ -76,7 +76,8 @@ impl<T> fmt::Display for JobOutcome<T> {
 #[non_exhaustive]
 pub struct JobRun {
     /// The [period](crate::job::SingletonJob::once_per) that the run is for, if the job has periods. The period has
-    /// already begun according to the server's clock.
+    /// already begun according to the server's clock, but is not over. So a report should cover the period before
+    /// `period.start`.
     pub period: Option<Range<SystemTime>>,
     /// The [key](crate::job::SingletonJob::once_for), if the job has one.
     pub key: Option<String>,

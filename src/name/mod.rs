@@ -166,7 +166,8 @@ impl LockName {
     /// Creates a name from any text of any length.
     ///
     /// The name consists of a readable prefix of the text, a `#`, and the first 128 bits of the text's SHA-256 hash in
-    /// hexadecimal. The same text gives the same name in every version of this crate.
+    /// hexadecimal. The same text gives the same name in every version of this crate. The prefix has up to 31
+    /// characters, and appears in errors and logs, so this function does not hide private data.
     ///
     /// Unless their hashes collide, different texts name different locks on both MySQL and MariaDB, even if the texts
     /// differ only in letter case. If a text comes from a user, [normalize

@@ -22,7 +22,7 @@ use crate::{
 /// The holder's program is not notified. The server rolls back the session's open transaction and frees all of its
 /// named locks. The next waiter gets the lock immediately, while the killed holder's closure may still be running. The
 /// killed holder's program notices the loss only when its next statement fails, or when its section ends with
-/// [`NamedLockError::Lost`](crate::NamedLockError::Lost).
+/// [`NamedLockError::Lost`](crate::NamedLockError::Lost). So stop that program first, even if its session looks idle.
 ///
 /// This function looks up the holder, and sends `KILL` until that session no longer holds the lock. Before each `KILL`,
 /// it checks that the session is still the holder. When the function returns `Ok`, that session does not hold the lock,

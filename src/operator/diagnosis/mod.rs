@@ -291,7 +291,8 @@ fn autocommit(facts: &Facts) -> Vec<Finding> {
             "In {affected}, a statement outside a transaction commits nothing (`autocommit` is off). What a section writes in such a \
              statement is rolled back, or committed after the lock is released."
         ),
-        "Run `SET GLOBAL autocommit = ON`, and `SET autocommit = ON` in each open session. Or write in a transaction (`conn.transaction`).",
+        "Run `SET GLOBAL autocommit = ON`, and `SET autocommit = ON` in each open session. Also put `autocommit = 1` \
+         into the server's configuration, so that it survives a restart. Or write in a transaction (`conn.transaction`).",
     )]
 }
 

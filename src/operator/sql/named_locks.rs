@@ -179,12 +179,14 @@ async fn check_instrumentation<D: Driver<C>, C>(conn: &mut C) -> Result<(), Oper
         ("its Performance Schema is off", "put `performance_schema = ON` into its configuration and start it again")
     } else if off("global_instrumentation")? {
         (
-            "the consumer `global_instrumentation` is off",
+            "the consumer `global_instrumentation` is off (once it is on, the list may still miss the locks that are \
+             already held)",
             "UPDATE performance_schema.setup_consumers SET ENABLED = 'YES' WHERE NAME = 'global_instrumentation'",
         )
     } else if off("wait/lock/metadata/sql/mdl")? {
         (
-            "the instrument `wait/lock/metadata/sql/mdl` is off",
+            "the instrument `wait/lock/metadata/sql/mdl` is off (once it is on, the list still misses the locks that \
+             are already held)",
             "UPDATE performance_schema.setup_instruments SET ENABLED = 'YES' WHERE NAME = 'wait/lock/metadata/sql/mdl'",
         )
     } else {
