@@ -98,7 +98,7 @@ fn an_applications_error_type_covers_a_job_and_its_work() {
 }
 
 #[test]
-fn an_applications_error_type_reports_only_a_timeout_as_busy() {
+fn an_applications_error_type_reports_only_transient_errors_as_busy() {
     let (busy, free) = (unique_name("busy"), unique_name("free"));
     let _holder = hold_elsewhere(&busy);
     let sell =
@@ -106,6 +106,10 @@ fn an_applications_error_type_reports_only_a_timeout_as_busy() {
     assert!(matches!(sell(&busy), Err(ShopError::Busy)));
     assert!(matches!(sell(""), Err(ShopError::Lock(NamedLockError::InvalidName { .. }))));
     assert!(matches!(sell(&free), Err(ShopError::Database(_))));
+
+    let locks = NamedLockPool::new(pool_of_one());
+    let _only_connection = locks.pool().get().unwrap();
+    assert!(matches!(locks.with_named_lock(&free, Duration::from_millis(100), |_| Ok(())), Err(ShopError::Busy)));
 }
 
 #[test]

@@ -14,6 +14,6 @@ pub enum ShopError {
 
 impl From<NamedLockError> for ShopError {
     fn from(error: NamedLockError) -> Self {
-        if error.is_timeout() { Self::Busy } else { Self::Lock(error) }
+        if error.is_transient() { Self::Busy } else { Self::Lock(error) }
     }
 }
