@@ -57,7 +57,9 @@ pub enum MigrationError {
     /// If you called a method of [`MigrationExt`](super::MigrationExt), it has killed the session, because the
     /// session's state is unknown. Use a new connection.
     #[error(
-        "migration {name} failed to {step} (version {version}; completed before it: {}): {source}; {}",
+        "migration {name} failed to {step} (version {version}; {} before it: {}): {source}; {}",
+        // A redo has reverted the migration that it then fails to run.
+        if *step == Step::Revert || done.contains(version) { "reverted" } else { "completed" },
         listed(.done),
         advice(*.step, .version, .source.as_ref())
     )]
@@ -131,7 +133,7 @@ impl fmt::Display for Step {
     }
 }
 
-/// Returns the advice for the message of a failed migration. The advice must be safe for someone who reads nothing else.
+/// Returns the advice for the message of a failed migration. It must be safe for someone who reads nothing else.
 ///
 /// The failed step may be half of a redo. Once `version` is no longer recorded, repeating that call would revert the
 /// previous migration, so the advice is never just to try again.
@@ -150,12 +152,13 @@ fn advice(step: Step, version: &MigrationVersion<'_>, cause: &dyn Error) -> Stri
         Step::Run => format!(
             "compare the schema and the data with its up.sql, and undo any repeats by other attempts; unless \
              `__diesel_schema_migrations` lists version {version}, either undo what took effect, or apply the rest \
-             and insert that version; then {RUN_PENDING}"
+             and insert that version; then remove the cause and {RUN_PENDING}"
         ),
         Step::Revert => format!(
             "compare the schema and the data with its down.sql, and undo any repeats by other attempts; if \
-             `__diesel_schema_migrations` still lists version {version}, either undo what took effect and retry on a \
-             new connection, or apply the rest and delete that version; once it is gone, don't revert or redo again"
+             `__diesel_schema_migrations` still lists version {version}, either undo what took effect, remove the \
+             cause and retry on a new connection, or apply the rest and delete that version; once the version is gone, \
+             don't revert or redo again, and finish a redo by running the pending migrations"
         ),
     };
     let keep_tables = if is_own || names_own_table(cause) { format!("{KEEP_TABLES}; ") } else { String::new() };

@@ -82,7 +82,10 @@ fn after_a_redo_fails_in_up_sql_running_the_pending_migrations_keeps_the_previou
     let shop = migrated_shop(&[DROP_KEY, FROM_CENTS]);
     shop.execute(&["INSERT INTO products VALUES (3, 8, 900)"]);
     shop.write("up.sql", &[TO_CENTS, TYPO].join(";"));
-    assert_says(&shop.redo().unwrap_err(), &["failed to run", "run the pending migrations", "never a redo"]);
+    assert_says(
+        &shop.redo().unwrap_err(),
+        &["reverted before it: 2", "remove the cause and run the pending", "never a redo"],
+    );
     shop.execute(&[FROM_CENTS]);
     shop.write("up.sql", &[TO_CENTS, ADD_KEY].join(";"));
     shop.assert_next_start_is_correct();
@@ -92,7 +95,10 @@ fn after_a_redo_fails_in_up_sql_running_the_pending_migrations_keeps_the_previou
 #[test]
 fn a_failed_revert_is_undone_and_retried() {
     let shop = migrated_shop(&[FROM_CENTS, TYPO]);
-    assert_says(&shop.revert().unwrap_err(), &["down.sql", "still lists version 2", "undo what took effect and retry"]);
+    assert_says(
+        &shop.revert().unwrap_err(),
+        &["down.sql", "still lists version 2", "undo", "remove the cause and retry"],
+    );
     shop.execute(&[TO_CENTS]);
     shop.write("down.sql", &[FROM_CENTS, DROP_KEY].join(";"));
     shop.revert().unwrap();
@@ -103,12 +109,21 @@ fn a_failed_revert_is_undone_and_retried() {
 fn a_revert_that_is_finished_by_hand_is_not_retried() {
     for step in [Shop::revert, Shop::redo] {
         let shop = migrated_shop(&[FROM_CENTS, TYPO]);
-        let advice = ["apply the rest and delete that version", "don't revert or redo again"];
+        let advice = ["apply the rest and delete that version", "don't revert or redo again", "running the pending"];
         assert_says(&step(&shop).unwrap_err(), &advice);
         shop.execute(&[DROP_KEY, &guides_sql("DELETE FROM __diesel_schema_migrations")]);
         shop.assert_reverted();
         shop.assert_next_start_is_correct();
     }
+}
+
+#[test]
+fn a_revert_of_all_migrations_is_repeated_after_the_repair() {
+    let shop = migrated_shop(&[FROM_CENTS, TYPO]);
+    let revert_all = || shop.database.connect().revert_all_migrations_locked(source(&shop.folder), AMPLE_TIME);
+    revert_all().unwrap_err();
+    shop.execute(&[DROP_KEY, &guides_sql("DELETE FROM __diesel_schema_migrations")]);
+    assert_eq!(version_strings(revert_all().unwrap()), ["1"]);
 }
 
 #[test]

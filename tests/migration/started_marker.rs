@@ -62,6 +62,16 @@ fn a_migration_whose_connection_broke_is_not_repeated() {
     assert_repeat_is_refused(&shop);
 }
 
+/// A rollback would remove the marker, but keep the changes to a MyISAM table.
+#[test]
+fn without_a_transaction_the_marker_protects_a_myisam_table() {
+    let shop = marked_shop(&[TO_CENTS, "INSERT INTO products VALUES (2, 8, 900)"]);
+    shop.execute(&["ALTER TABLE products ENGINE = MyISAM"]);
+    shop.write("metadata.toml", "run_in_transaction = false");
+    shop.run().unwrap_err();
+    assert_repeat_is_refused(&shop);
+}
+
 #[test]
 fn a_failed_migration_without_ddl_needs_no_repair() {
     let shop = marked_shop(&[TO_CENTS, "INSERT INTO products VALUES (2, 8, 900)"]);
