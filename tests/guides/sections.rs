@@ -103,13 +103,14 @@ fn an_applications_error_type_reports_only_transient_errors_as_busy() {
     let _holder = hold_elsewhere(&busy);
     let sell =
         |name: &str| connect().with_named_lock_transaction(name, Duration::ZERO, |conn| Ok(failing_query(conn)?));
-    assert!(matches!(sell(&busy), Err(ShopError::Busy)));
+    assert!(matches!(sell(&busy), Err(ShopError::Busy(NamedLockError::Timeout { .. }))));
     assert!(matches!(sell(""), Err(ShopError::Lock(NamedLockError::InvalidName { .. }))));
     assert!(matches!(sell(&free), Err(ShopError::Database(_))));
 
     let locks = NamedLockPool::new(pool_of_one());
     let _only_connection = locks.pool().get().unwrap();
-    assert!(matches!(locks.with_named_lock(&free, Duration::from_millis(100), |_| Ok(())), Err(ShopError::Busy)));
+    let exhausted = locks.with_named_lock(&free, Duration::from_millis(100), |_| Ok(()));
+    assert!(matches!(exhausted, Err(ShopError::Busy(NamedLockError::NoConnection { .. }))));
 }
 
 #[test]

@@ -3,7 +3,7 @@ use diesel_named_lock::{NamedLockError, job::JobError};
 #[derive(Debug, thiserror::Error)]
 pub enum ShopError {
     #[error("the shop is busy, so try again later")]
-    Busy,
+    Busy(#[source] NamedLockError),
     #[error(transparent)]
     Lock(NamedLockError),
     #[error(transparent)]
@@ -14,6 +14,6 @@ pub enum ShopError {
 
 impl From<NamedLockError> for ShopError {
     fn from(error: NamedLockError) -> Self {
-        if error.is_transient() { Self::Busy } else { Self::Lock(error) }
+        if error.is_transient() { Self::Busy(error) } else { Self::Lock(error) }
     }
 }
