@@ -32,10 +32,10 @@ pub enum FenceError {
     /// connection has no current database.
     #[error(
         "no fencing token for named lock `{name}`: the current database has no table `named_lock_fences` that this account \
-         may write to: {source}; select the right database; if the table is missing, run this crate's \
-         `migrations/00000000000001-namedlock_create_named_lock_fences/up.sql`; grant \
-         `SELECT, INSERT, UPDATE ON named_lock_fences`; if the table was dropped, use no lock until it has a row with \
-         its lower-case name and a token above any that was issued"
+         may write to: {source}; select the right database; if the table was dropped, first stop all programs that use \
+         tokens, until each lock has a row with its lower-case name and a token above any that was issued; create a \
+         missing table with this crate's `migrations/00000000000001-namedlock_create_named_lock_fences/up.sql`; grant \
+         `SELECT, INSERT, UPDATE ON named_lock_fences`"
     )]
     #[non_exhaustive]
     NoTable {

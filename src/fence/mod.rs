@@ -65,7 +65,7 @@
 //! ```
 //!
 //! Repeat the `INSERT` for every lock that has had a token, because a lock without a row starts at 1. Write the lock's
-//! name **in lower case**, and in UTF-8. For `named-lock run --fenced -x NAME`, the name is `NAME:shared#wait`.
+//! name **in lower case**, and in UTF-8. For `named-lock run --fenced -x Report`, the name is `report:shared#wait`.
 //!
 //! # What it does not promise
 //!

@@ -57,6 +57,18 @@ fn the_grants_that_the_messages_name_are_sufficient() {
 }
 
 #[test]
+fn a_monitoring_account_is_advised_only_to_read() {
+    let job = Job::new();
+    job.assert_run("--once-for v1 true", 0, "");
+    let arguments = ["jobs", &job.0.name, "--success-within", "1h"];
+    let check = |grant: &str| finish(tool_at(&job.0.url_with_grants(&[grant]), &arguments));
+    let refused = check("CREATE ON other");
+    assert_eq!(refused.status, 3);
+    assert!((refused.stdout + &refused.stderr).contains("grant `SELECT ON named_lock_ledger`"));
+    assert_eq!(check("SELECT ON named_lock_ledger").status, 0);
+}
+
+#[test]
 fn the_advice_for_a_dropped_table_keeps_the_tokens_rising() {
     for options in ["--fenced", "--fenced -x"] {
         let (job, line) = (Job::new(), format!("{options} printenv NAMED_LOCK_TOKEN"));

@@ -45,7 +45,8 @@ impl Failure {
     /// Reports that the table of fencing tokens can't be used. `counter` is the lock whose token was requested.
     pub fn no_fences(counter: &LockName) -> Self {
         let if_dropped = format!(
-            "use no lock until it has a row with its lower-case name (here `{}`) and a token above any that was issued",
+            "first stop all programs that use tokens, until each lock has a row with its lower-case name (here `{}`) \
+             and a token above any that was issued",
             counter.as_str().to_lowercase()
         );
         Self::no_table("--fenced", "named_lock_fences", "SELECT, INSERT, UPDATE", &if_dropped)
@@ -54,8 +55,8 @@ impl Failure {
     fn no_table(subject: impl Display, table: &str, privileges: &str, if_dropped: &str) -> Self {
         Self::unavailable(format!(
             "{subject} needs a database with an up-to-date table `{table}` that this account may use: name the right \
-             database; as an administrator, run `named-lock init --apply` and grant `{privileges} ON {table}`; if the \
-             table was dropped, {if_dropped}"
+             database; if the table was dropped, {if_dropped}; as an administrator, run `named-lock init --apply` and \
+             grant `{privileges} ON {table}`"
         ))
     }
 

@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use diesel_named_lock::{
     LockName,
-    nonblocking::job::{JobState, LedgerEntry, LedgerError, SingletonJob, read_ledger, server_time},
+    nonblocking::job::{JobError, JobState, LedgerEntry, LedgerError, SingletonJob, read_ledger, server_time},
 };
 use humantime::format_duration;
 use serde_json::{Value, json};
@@ -47,7 +47,10 @@ pub async fn jobs(options: &JobsOptions) -> Result<u8, Failure> {
 async fn check(server: &ServerOptions, name: &LockName, limit: Duration) -> Result<(u8, String), Failure> {
     let mut conn = server.address()?.connect().await?;
     let job = SingletonJob::new(name)?;
-    let last = with_response_limit(job.status(&mut conn)).await??;
+    let last = with_response_limit(job.status(&mut conn)).await?.map_err(|error| match error {
+        JobError::NoLedger { .. } => Failure::no_ledger(format!("job `{name}`"), "SELECT"),
+        error => error.into(),
+    })?;
     let now = with_response_limit(server_time(&mut conn)).await?.map_err(Failure::unavailable)?;
     let (is_recent, success) = match last.as_ref().and_then(|last| Some((last.last_success?, last.failures))) {
         Some((success, failures)) => {

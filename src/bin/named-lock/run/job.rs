@@ -104,7 +104,8 @@ impl JobOptions {
             print_stderr(format!(
                 "warning: --once-per {} is {:.2} days, and does not follow the calendar (M is months, m is minutes); for calendar months, \
                  use --once-for \"$(date +%Y-%m)\" (with \\% in a crontab) under a new job name, on all hosts and in \
-                 monitoring; if this month has already run, first make the new call with `true` as its command",
+                 monitoring (the new name's fencing tokens start at 1); if this month has already run, \
+                 first make the new call with `true` as its command",
                 format_duration(period),
                 period.as_secs_f64() / DAY as f64
             ));

@@ -163,7 +163,7 @@ impl<'a> Parser<'a> {
 }
 
 fn unset(name: &str) -> Value {
-    Err(format!("needs the variable `{name}`, which is not set; set it to the value that your application uses"))
+    Err(format!("needs the variable `{name}`, which is not set; set it in the environment or on an earlier line"))
 }
 
 fn is_in_name(c: char) -> bool {
