@@ -56,13 +56,10 @@ fn two_nodes_that_refuse_connections_cause_a_no_majority_error_without_a_lock_re
     let (proxy, refusing) = (InterruptingProxy::to(servers()[0].tcp_url()), test_server::with_scheme(REFUSING_ADDRESS));
     // The proxy counts each statement that it interrupts, so it reveals any request for the lock on node `a`.
     proxy.interrupt(1, "GET_LOCK(");
-    let quorum =
-        builder_for_urls([proxy.url(), &refusing, &refusing]).answer_within(Duration::from_secs(2)).build().unwrap();
     let name = unique_name("alone");
-    // The error must include the connection failures of `b` and `c`, even if the last attempt skipped those nodes. The
-    // quorum must also have connected to `a`, or else the absence of lock requests on `a` would prove nothing. On a
-    // busy machine, any node may first be reported as silent instead, so retry.
-    wait_until("`a` to connect, and the other nodes to be reported as failed", || {
+    // The error must include the connection failures of `b` and `c`. The quorum must also have connected to `a`, or
+    // else the absence of lock requests on `a` would prove nothing.
+    let reports_refusals = |quorum: &TestQuorum| {
         let outcome = quorum.run(&lock(&name).timeout(Duration::from_secs(1)), |_| Outcome::Ok(()));
         let error = outcome.expect_err("no majority");
         assert!(matches!(error, QuorumError::NoMajority { needed: 2, .. }), "{error}");
@@ -71,6 +68,14 @@ fn two_nodes_that_refuse_connections_cause_a_no_majority_error_without_a_lock_re
         let has_refused =
             |node| matches!(node_state(&error, node), NodeState::Failed(why) if why.contains("127.0.0.1"));
         *node_state(&error, "a") == NodeState::NotAsked && has_refused("b") && has_refused("c")
+    };
+    // On a busy machine, a worker may report the refusal too late, and its node then counts as silent. A quorum keeps
+    // that state for as long as the node is down, so each retry needs a new quorum.
+    wait_until("`a` to connect, and the other nodes to be reported as failed", || {
+        let builder = builder_for_urls([proxy.url(), &refusing, &refusing]);
+        let quorum = builder.answer_within(Duration::from_secs(2)).build().unwrap();
+        // The second section skips `b` and `c`, but must still report their failures.
+        (0..2).all(|_| reports_refusals(&quorum))
     });
     assert_free(servers(), &name);
 }
