@@ -129,7 +129,7 @@ pub enum JobError {
     /// If you have checked that the work is complete, you can record it by running the job with an empty closure. Use a
     /// new connection, and leave out the options that delay or limit retries. **The empty run must be for the same key
     /// or period**, because it would otherwise mark later work as done. A call in the last 10 seconds of a period may
-    /// already count for the next one.
+    /// already count for the next one. So may a call that waits, so leave out `wait_for_lock` too.
     ///
     /// This error occurs if the connection breaks. It also occurs if the closure leaves the session in one of these
     /// states, in which the end of the run can't be recorded:
@@ -144,9 +144,9 @@ pub enum JobError {
     #[error(
         "job `{job}` has run and succeeded, but its ledger did not confirm that and may show the run as abandoned and \
          due again: {source}; if the work is complete, record it by running the job with an empty closure, on a new \
-         connection and without `retry_backoff`, `retry_abandoned_after` and `max_attempts`; do so only for the same \
-         key, or while the period or interval in which the run started has at least a minute left, or you would skip \
-         the next run"
+         connection and without `retry_backoff`, `retry_abandoned_after`, `max_attempts` and `wait_for_lock`, and \
+         retry if the lock is busy; do so only for the same key, or while the period or interval in which the run \
+         started has at least a minute left, or you would skip the next run"
     )]
     #[non_exhaustive]
     NotRecorded {

@@ -1,6 +1,7 @@
 //! Follows the advice that the program's messages and docs/cli.md give for jobs and missing tables.
 
 use diesel::connection::SimpleConnection;
+use testkit::common::{get_lock, release_lock};
 
 use crate::{fixture::*, run_as_job::Job};
 
@@ -27,9 +28,17 @@ fn running_true_records_a_success_that_was_not_recorded() {
         conn.batch_execute("RENAME TABLE named_lock_ledger TO moved").unwrap();
         let ended = running.finish();
         assert_eq!(ended.status, 76);
-        assert_one_message(&ended.stderr, "with `true` as its command, and without --retry-backoff and --max-attempts");
+        assert_one_message(
+            &ended.stderr,
+            "with `true` as its command, with -n, and without -w, -E, --retry-backoff and --max-attempts",
+        );
         conn.batch_execute("RENAME TABLE moved TO named_lock_ledger").unwrap();
-        job.assert_run(&format!("{once} true"), 0, "");
+        let record = format!("{once} -n true");
+        // A wait for the lock could last into the next period, and `-E 0` would hide that nothing was recorded.
+        assert_eq!(get_lock(&mut conn, &job.0.name, 60), Some(1));
+        job.assert_run(&record, 75, "");
+        release_lock(&mut conn, &job.0.name);
+        job.assert_run(&record, 0, "");
         job.assert_run(&format!("{options} --done-exit-code 9 echo ran"), 9, "");
     }
 }

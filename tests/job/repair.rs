@@ -2,6 +2,7 @@
 
 use diesel::connection::SimpleConnection;
 use diesel_named_lock::job::{JobError, JobOutcome, SingletonJob, read_ledger};
+use testkit::common::{AMPLE_TIME, get_lock, release_lock};
 
 use crate::database::*;
 
@@ -38,6 +39,22 @@ fn an_empty_run_at_the_latest_advised_time_leaves_the_next_period_due() {
     let mut conn = database.connect();
     set_clock(&mut conn, DAY - MINUTE);
     assert_eq!(run(&job, &mut conn).unwrap(), RAN);
+    set_clock(&mut conn, DAY);
+    assert_eq!(assert_runs(&job, &mut conn).period, Some(time(DAY)..time(2 * DAY)));
+}
+
+/// A wait for the lock could last into the next period, which the empty run would then mark as done.
+#[test]
+fn an_empty_run_does_not_wait_for_the_lock_and_leaves_the_next_period_due() {
+    let (database, plain) = (database_with_ledger(), job("waiting").once_per(DAY));
+    let job = plain.clone().wait_for_lock(AMPLE_TIME);
+    let message = run_unrecorded(&job, &database);
+    assert!(message.contains("and `wait_for_lock`"), "{message}");
+    let (mut conn, mut other_host) = (database.connect(), database.connect());
+    assert_eq!(get_lock(&mut other_host, job.name().as_str(), 60), Some(1));
+    set_clock(&mut conn, DAY - MINUTE);
+    assert!(matches!(run(&plain, &mut conn), Ok(JobOutcome::Busy { .. })));
+    release_lock(&mut other_host, job.name().as_str());
     set_clock(&mut conn, DAY);
     assert_eq!(assert_runs(&job, &mut conn).period, Some(time(DAY)..time(2 * DAY)));
 }
