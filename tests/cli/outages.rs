@@ -118,6 +118,30 @@ fn a_signal_ends_the_wait_for_the_ledger_after_the_command() {
 }
 
 #[test]
+fn if_the_end_of_a_job_is_not_confirmed_only_a_success_is_advised_to_be_recorded() {
+    for (status, next_output) in [(0, ""), (1, "ran")] {
+        let job = Job::new();
+        let arguments = format!("--once-for v1 --idle-limit 1h -c 'echo ready; cat; exit {status}'");
+        let mut running = job.start("run", &arguments);
+        running.stdout.wait_for("ready");
+        let (session, mut backup) = (holder(&job.0.name).expect("a holder"), start_backup(&job.0, "READ"));
+        running.close_input();
+        wait_until_blocked(&job.0);
+        running.signal(Signal::TERM);
+        let message = running.finish().stderr;
+        assert_one_message(&message, "the job may run again");
+        // Keep the blocked statement from recording the run. The `KILL` fails if the session has already ended.
+        let _ = backup.batch_execute(&format!("KILL QUERY {session}"));
+        wait_until("the session to end", || holder(&job.0.name).is_none());
+        drop(backup);
+        if message.contains("with `true` as its command") {
+            job.assert_run("--once-for v1 -n true", 0, "");
+        }
+        job.assert_run("--once-for v1 --done-exit-code 0 echo ran", 0, next_output);
+    }
+}
+
+#[test]
 fn a_read_only_server_causes_a_warning_or_is_refused_with_require_writable() {
     let server = private_server();
     let set_read_only = |value: u8| connect_to(&server).batch_execute(&format!("SET GLOBAL read_only = {value}"));
