@@ -30,13 +30,13 @@ fn running_true_records_a_success_that_was_not_recorded() {
         assert_eq!(ended.status, 76);
         assert_one_message(
             &ended.stderr,
-            "with `true` as its command, with -n, and without -w, -E, --retry-backoff and --max-attempts",
+            "with `true` as its command, with -n, and without -w, -E, -q, --retry-backoff and --max-attempts",
         );
         conn.batch_execute("RENAME TABLE moved TO named_lock_ledger").unwrap();
         let record = format!("{once} -n true");
         // A wait for the lock could last into the next period, and `-E 0` would hide that nothing was recorded.
         assert_eq!(get_lock(&mut conn, &job.0.name, 60), Some(1));
-        job.assert_run(&record, 75, "");
+        assert_one_message(&job.assert_run(&record, 75, ""), "held by");
         release_lock(&mut conn, &job.0.name);
         job.assert_run(&record, 0, "");
         job.assert_run(&format!("{options} --done-exit-code 9 echo ran"), 9, "");

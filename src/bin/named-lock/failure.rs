@@ -9,12 +9,12 @@ use crate::{exit_status, output::print_stderr};
 
 /// The advice for a job whose command has succeeded, but whose success may be missing from the ledger.
 ///
-/// The advised call must not wait for the lock, because the wait could last into the next period. `-E 0` would hide
-/// that the lock was busy.
+/// The advised call must not wait for the lock, because the wait could last into the next period. `-E 0` and `-q`
+/// would hide that the lock was busy.
 pub const RECORD_SUCCESS: &str = "if the work is complete, record it by repeating this call with `true` as its \
-                                  command, with -n, and without -w, -E, --retry-backoff and --max-attempts, and retry \
-                                  if the lock is busy; do so only for the same key, or while the period in which the \
-                                  run started has at least a minute left, or you would skip the next run";
+                                  command, with -n, and without -w, -E, -q, --retry-backoff and --max-attempts, and \
+                                  retry if the lock is busy; do so only for the same key, or while the period in which \
+                                  the run started has at least a minute left, or you would skip the next run";
 
 /// The message and the exit status with which the program ends when it can't do what the user asked for.
 #[derive(Debug, PartialEq, thiserror::Error)]
