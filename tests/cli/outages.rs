@@ -132,7 +132,7 @@ fn if_the_end_of_a_job_is_not_confirmed_only_a_success_is_advised_to_be_recorded
         assert_one_message(&message, "the job may run again");
         // Keep the blocked statement from recording the run. The `KILL` fails if the session has already ended.
         let _ = backup.batch_execute(&format!("KILL QUERY {session}"));
-        wait_until("the session to end", || holder(&job.0.name).is_none());
+        assert_free_soon(&job.0.name);
         drop(backup);
         if message.contains("with `true` as its command") {
             job.assert_run("--once-for v1 -n true", 0, "");
