@@ -255,12 +255,14 @@ pub fn wait_until_idle(id: u64) {
     wait_until(&format!("connection {id} to be idle"), || number(&mut conn, &query) == Some(1));
 }
 
-/// Waits until the session `id` is executing a prepared statement that matches the regular expression `pattern`.
+/// Waits until the session `id` is executing a statement that matches the regular expression `pattern`.
 #[track_caller]
 pub fn wait_until_running(id: u64, pattern: &str) {
     // The Performance Schema of MySQL 8.0 lacks the text of prepared statements.
     let list = if server().version().starts_with("8.0") { "information_schema.PROCESSLIST" } else { process_list() };
-    let query = format!("SELECT COUNT(*) AS number FROM {list} WHERE ID = {id} AND INFO RLIKE '{pattern}'");
+    // The server also lists a statement while preparing it, before the client has asked to execute it.
+    let is_running = format!("COMMAND IN ('Query', 'Execute') AND INFO RLIKE '{pattern}'");
+    let query = format!("SELECT COUNT(*) AS number FROM {list} WHERE ID = {id} AND {is_running}");
     let mut conn = connect();
     wait_until(&format!("connection {id} to run {pattern}"), || number(&mut conn, &query) == Some(1));
 }
