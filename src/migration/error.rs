@@ -52,7 +52,7 @@ pub enum MigrationError {
     ///
     /// **Don't retry before you have [repaired the database](crate::docs::migrations#repairing-a-failed-migration).**
     /// The next run starts this migration from its beginning, which can change the data twice. Another revert or redo
-    /// may revert the previous migration. The error's message summarises the repair, but its `Debug` output does not.
+    /// may revert the previous migration. The error's message warns against a retry, but its `Debug` output does not.
     ///
     /// If you called a method of [`MigrationExt`](super::MigrationExt), it has killed the session, because the
     /// session's state is unknown. Use a new connection.
@@ -61,7 +61,7 @@ pub enum MigrationError {
         // A redo has reverted the migration that it then fails to run.
         if *step == Step::Revert || done.contains(version) { "reverted" } else { "completed" },
         listed(.done),
-        advice(*.step, .version, .source.as_ref())
+        advice(*.step, .version)
     )]
     #[non_exhaustive]
     Failed {
@@ -133,50 +133,20 @@ impl fmt::Display for Step {
     }
 }
 
-/// Returns the advice for the message of a failed migration. It must be safe for someone who reads nothing else.
+/// Returns the advice that ends the message of a failed migration.
 ///
 /// The failed step may be half of a redo. Once `version` is no longer recorded, repeating that call would revert the
 /// previous migration, so the advice is never just to try again.
-fn advice(step: Step, version: &MigrationVersion<'_>, cause: &dyn Error) -> String {
-    const KEEP_TABLES: &str = "keep the tables of diesel-named-lock, which hold its tokens and runs";
-    const RUN_PENDING: &str = "run the pending migrations on a new connection, never a redo";
-    let is_own = versions::is_own(version);
-    let repair = match step {
-        Step::Run if is_own => {
-            return format!(
-                "{KEEP_TABLES}; its current migrations are safe to repeat, so remove the cause (such as a long \
-                 transaction, a copy of its old SQL, or an upgrade without `GRANT CREATE, ALTER, SELECT` on these \
-                 tables) and {RUN_PENDING}"
-            );
-        }
-        Step::Run => format!(
-            "compare the schema and the data with its up.sql, and undo any repeats by other attempts; unless \
-             `__diesel_schema_migrations` lists version {version}, either undo what took effect, or apply the rest \
-             and insert that version; then remove the cause and {RUN_PENDING}"
-        ),
-        Step::Revert => format!(
-            "compare the schema and the data with its down.sql, and undo any repeats by other attempts; if \
-             `__diesel_schema_migrations` still lists version {version}, either undo what took effect, remove the \
-             cause and retry on a new connection, or apply the rest and delete that version; once the version is gone, \
-             don't revert or redo again, and finish a redo by running the pending migrations"
-        ),
-    };
-    let keep_tables = if is_own || names_own_table(cause) { format!("{KEEP_TABLES}; ") } else { String::new() };
-    format!(
-        "{keep_tables}the SQL may have partly taken effect, so don't retry yet: stop all migrating processes, and wait \
-         until their sessions have ended on the server; {repair} (see \
-         docs/migrations.md#repairing-a-failed-migration in diesel-named-lock)"
-    )
-}
-
-/// Returns whether the error names one of this crate's tables or constraints.
-///
-/// The migration may then be an application's copy of one of ours, under another version. Undoing such a copy would
-/// reset the fencing tokens. But the migration may also contain any other SQL, so it is not known to be safe to repeat.
-fn names_own_table(cause: &dyn Error) -> bool {
-    const OWN_NAMES: [&str; 3] = ["named_lock_fences", "named_lock_ledger", "named_lock_key_is_running_elsewhere"];
-    let cause = cause.to_string();
-    OWN_NAMES.iter().any(|name| cause.contains(name))
+fn advice(step: Step, version: &MigrationVersion<'_>) -> &'static str {
+    if step == Step::Run && versions::is_own(version) {
+        "keep the tables of diesel-named-lock, which hold its tokens and runs; its current migrations are safe to \
+         repeat, so remove the cause (such as a long transaction, a copy of its old SQL, or an upgrade without \
+         `GRANT CREATE, ALTER, SELECT` on these tables) and run the pending migrations on a new connection, never a redo"
+    } else {
+        "this or an earlier attempt may have partly taken effect, so a retry can damage data; stop all migrating \
+         processes, and change nothing until you have read docs/migrations.md#repairing-a-failed-migration in \
+         diesel-named-lock"
+    }
 }
 
 fn listed(done: &[MigrationVersion<'_>]) -> String {

@@ -16,7 +16,7 @@
 //! fn main() -> Result<(), Box<dyn std::error::Error>> {
 //!     let pool = Pool::new(ConnectionManager::<MysqlConnection>::new("mysql://app@127.0.0.1/shop"))?;
 //!     let ran = pool.get()?.run_pending_migrations_locked(MIGRATIONS, Duration::from_secs(600));
-//!     // The error's message explains the repair, but `main` would print only the error's fields.
+//!     // The error's message points to the repair, but `main` would print only the error's fields.
 //!     for version in ran.map_err(|error| error.to_string())? {
 //!         println!("this process ran {version}");
 //!     }

@@ -16,10 +16,10 @@ pub const ADD_KEY: &str = "ALTER TABLE products ADD UNIQUE (sku)";
 pub const DROP_KEY: &str = "ALTER TABLE products DROP KEY sku";
 pub const REMOVE_DUPLICATE: &str = "DELETE FROM products WHERE id = 2";
 
-/// Returns the statement of docs/migrations.md that begins with `start`, adapted to version 2.
+/// Returns the line of SQL in docs/migrations.md that begins with `start`, adapted to version 2.
 pub fn guides_sql(start: &str) -> String {
     let line = include_str!("../../docs/migrations.md").lines().map(str::trim).find(|line| line.starts_with(start));
-    line.and_then(|line| line.split(';').next()).expect(start).replace("20261115090000", "2")
+    line.expect(start).trim_end_matches(';').replace("20261115090000", "2")
 }
 
 /// A database in which migration 1 has stored a price of 5. Reverting that migration drops the table.

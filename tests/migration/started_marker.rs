@@ -1,9 +1,12 @@
 //! Tests the recipe "A migration that must not repeat" in docs/migrations.md.
 
 use diesel_migrations::MigrationHarness;
-use testkit::common::*;
+use diesel_named_lock::migration::MigrationExt;
+use testkit::{common::*, manual::assert_guide_says};
 
 use crate::{fixture::*, prices::*, process::Process};
+
+const REFUSAL: &str = "Duplicate entry 'prices in cents'";
 
 fn delete_marker() -> String {
     guides_sql("DELETE FROM __started_migrations")
@@ -20,7 +23,6 @@ fn marked_shop(up: &[&str]) -> Shop {
 /// Asserts that neither this crate nor Diesel's own harness repeats the migration.
 #[track_caller]
 fn assert_repeat_is_refused(shop: &Shop) {
-    const REFUSAL: &str = "Duplicate entry 'prices in cents'";
     assert!(include_str!("../../docs/migrations.md").contains(REFUSAL));
     let locked = shop.run().unwrap_err().to_string();
     let plain = shop.database.connect().run_pending_migrations(source(&shop.folder)).unwrap_err().to_string();
@@ -42,7 +44,7 @@ fn three_processes_change_the_data_once_and_a_complete_undo_allows_another_run()
 }
 
 #[test]
-fn the_migration_of_a_killed_process_is_not_repeated() {
+fn the_migration_of_a_killed_process_is_not_repeated_and_its_repair_keeps_the_marker() {
     let gate = unique_name("gate");
     let gate_holder = hold_elsewhere(&gate);
     let shop = marked_shop(&[TO_CENTS, REMOVE_DUPLICATE, ADD_KEY, &format!("DO GET_LOCK('{gate}', 60)")]);
@@ -53,6 +55,11 @@ fn the_migration_of_a_killed_process_is_not_repeated() {
     process.kill();
     drop(gate_holder);
     assert_repeat_is_refused(&shop);
+    let error = shop.run().unwrap_err();
+    assert!(!error.to_string().contains("remove the cause"), "{error}");
+    assert_guide_says(&error, &["an earlier attempt began, or even finished", "never a marker", "insert the version"]);
+    shop.execute(&[&guides_sql("INSERT INTO __diesel_schema_migrations")]);
+    shop.assert_next_start_is_correct();
 }
 
 #[test]
@@ -90,4 +97,29 @@ fn a_migration_that_was_finished_by_hand_can_be_redone_and_reverted() {
     shop.revert().unwrap();
     shop.assert_reverted();
     shop.assert_next_start_is_correct();
+}
+
+#[test]
+fn a_first_alter_that_fails_commits_only_the_marker_which_the_repair_deletes() {
+    let shop = marked_shop(&[ADD_KEY, TO_CENTS]);
+    shop.run().unwrap_err();
+    shop.execute(&[REMOVE_DUPLICATE]);
+    let error = shop.run().unwrap_err();
+    assert!(error.to_string().contains(REFUSAL), "{error}");
+    assert_eq!(shop.price(), 5);
+    assert_guide_says(&error, &["Once nothing else of `up.sql` is in effect, delete its marker"]);
+    shop.execute(&[&delete_marker()]);
+    shop.assert_next_start_is_correct();
+}
+
+#[test]
+fn the_recipes_migrations_run_again_after_all_were_reverted() {
+    let [create, drop, insert] =
+        ["CREATE TABLE", "DROP TABLE", "INSERT INTO"].map(|verb| guides_sql(&format!("{verb} __started_migrations")));
+    let folder = migrations(&[("1_markers", &create, &drop), ("2_marked", &insert, &delete_marker())]);
+    let database = database();
+    let mut conn = database.connect();
+    conn.run_pending_migrations_locked(source(&folder), AMPLE_TIME).unwrap();
+    conn.revert_all_migrations_locked(source(&folder), AMPLE_TIME).unwrap();
+    assert_eq!(version_strings(conn.run_pending_migrations_locked(source(&folder), AMPLE_TIME).unwrap()), ["1", "2"]);
 }

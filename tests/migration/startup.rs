@@ -7,7 +7,7 @@ use diesel_named_lock::{
     NamedLockError,
     migration::{MIGRATIONS, MigrationError, MigrationExt},
 };
-use testkit::{backend::Db, common::*, formats::*};
+use testkit::{backend::Db, common::*, formats::*, manual::assert_guide_says};
 
 use crate::fixture::*;
 #[cfg(feature = "async")]
@@ -73,7 +73,7 @@ fn a_connection_refuses_further_migrations_after_one_has_failed() {
     conn.run_pending_migrations_locked(source(&three_tables()), AMPLE_TIME).unwrap();
     let failed = conn.run_pending_migrations_locked(source(&migrations(&[("4_four", "NONSENSE", "")])), AMPLE_TIME);
     assert!(matches!(failed, Err(MigrationError::Failed { .. })), "{failed:?}");
-    assert!(failed.unwrap_err().to_string().contains("run the pending migrations on a new connection"));
+    assert_guide_says(&failed.unwrap_err(), &["run the pending migrations on a new connection"]);
     let refused = conn.run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME);
     assert!(matches!(refused, Err(MigrationError::Lock(NamedLockError::Broken { .. }))), "{refused:?}");
 }

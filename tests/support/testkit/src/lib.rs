@@ -13,6 +13,7 @@ pub mod ignoring;
 pub mod interpreters;
 pub mod interrupting;
 pub mod logged;
+pub mod manual;
 #[cfg(feature = "async")]
 pub mod nonblocking;
 pub mod program;
