@@ -29,13 +29,13 @@ pub enum FenceError {
     Lock(#[from] NamedLockError),
 
     /// The table `named_lock_fences` does not exist in the current database, the account may not use it, or the
-    /// connection has no current database.
+    /// connection has no current database. If the table was dropped, [repair
+    /// it](crate::docs::fencing#repairing-the-table-of-tokens), because a new table would repeat old tokens.
     #[error(
         "no fencing token for named lock `{name}`: the current database has no table `named_lock_fences` that this account \
-         may write to: {source}; select the right database; if the table was dropped, first stop all programs that use \
-         tokens, until each lock has a row with its lower-case name and a token above any that was issued; create a \
-         missing table with this crate's `migrations/00000000000001-namedlock_create_named_lock_fences/up.sql`; grant \
-         `SELECT, INSERT, UPDATE ON named_lock_fences`"
+         may write to: {source}; check the database and the grant `SELECT, INSERT, UPDATE ON named_lock_fences`; on \
+         first use, run `migration::MIGRATIONS` (feature `migrations`); recreating a dropped table repeats old tokens; \
+         see docs/fencing.md#repairing-the-table-of-tokens in diesel-named-lock"
     )]
     #[non_exhaustive]
     NoTable {

@@ -53,20 +53,6 @@
 //! `diesel_named_lock::migration::MIGRATIONS` (feature `migrations`), or copy the SQL from this crate's `migrations/`
 //! folder.
 //!
-//! # After tokens were lost
-//!
-//! If the table was restored from a backup or created again, old tokens would be issued again. Other systems would then
-//! refuse the new holder's writes, and accept those of a stale holder. So stop the programs that use tokens, and run
-//! these statements. In place of 1000000, use a number above every token that was ever issued:
-//!
-//! ```sql
-//! UPDATE named_lock_fences SET token = token + 1000000;
-//! INSERT IGNORE INTO named_lock_fences (name, token) VALUES ('shop:report', 1000000);
-//! ```
-//!
-//! Repeat the `INSERT` for every lock that has had a token, because a lock without a row starts at 1. Write the lock's
-//! name **in lower case**, and in UTF-8. For `named-lock run --fenced -x Report`, the name is `report:shared#wait`.
-//!
 //! # What it does not promise
 //!
 //! * **A system that does not compare tokens is not protected.** A token does nothing by itself.
@@ -75,7 +61,8 @@
 //! * **Tokens are only as durable as the server's commits.** They survive a crash of the server. They may be lost when
 //!   an old backup is restored, when the table is dropped and created again, or in a failover to a replica that lacks
 //!   the last commits. They may also be lost in a power failure if `innodb_flush_log_at_trx_commit` is not 1 (MySQL
-//!   manual, "InnoDB Startup Options"). After such an event, [raise the tokens](#after-tokens-were-lost).
+//!   manual, "InnoDB Startup Options"). After such an event, [raise the
+//!   tokens](crate::docs::fencing#repairing-the-table-of-tokens).
 //! * **Tokens ignore the letter case of the lock's name.** `Report` and `report` share one sequence of tokens, because
 //!   they are the same lock on MySQL. On MariaDB they are two locks, so a write may be refused unnecessarily, but a
 //!   stale write is never accepted because of this.

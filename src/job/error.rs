@@ -126,10 +126,7 @@ pub enum JobError {
     /// ledger. If the write was lost, the ledger shows the run as abandoned, and by default the job is immediately due
     /// again. Call [`status`](super::SingletonJob::status) to find out whether the end was recorded.
     ///
-    /// If you have checked that the work is complete, you can record it by running the job with an empty closure. Use a
-    /// new connection, and leave out the options that delay or limit retries. **The empty run must be for the same key
-    /// or period**, because it would otherwise mark later work as done. A call in the last 10 seconds of a period may
-    /// already count for the next one. So may a call that waits, so leave out `wait_for_lock` too.
+    /// To keep the job from running again, [record the success by hand](crate::docs::jobs#recording-a-success-by-hand).
     ///
     /// This error occurs if the connection breaks. It also occurs if the closure leaves the session in one of these
     /// states, in which the end of the run can't be recorded:
@@ -142,11 +139,8 @@ pub enum JobError {
     /// * The server has rolled back a transaction that raw SQL began. The closure's writes in that transaction are
     ///   lost.
     #[error(
-        "job `{job}` has run and succeeded, but its ledger did not confirm that and may show the run as abandoned and \
-         due again: {source}; if the work is complete, record it by running the job with an empty closure, on a new \
-         connection and without `retry_backoff`, `retry_abandoned_after`, `max_attempts` and `wait_for_lock`, and \
-         retry if the lock is busy; do so only for the same key, or while the period or interval in which the run \
-         started has at least a minute left, or you would skip the next run"
+        "job `{job}` has run and succeeded, but its ledger did not confirm that: {source}; the job may run again; to \
+         prevent that, see docs/jobs.md#recording-a-success-by-hand in diesel-named-lock"
     )]
     #[non_exhaustive]
     NotRecorded {

@@ -14,6 +14,7 @@ use testkit::{
     common::*,
     database::Database,
     interrupting::InterruptingProxy,
+    manual::*,
     program::Program,
 };
 
@@ -134,7 +135,9 @@ fn if_the_end_of_a_job_is_not_confirmed_only_a_success_is_advised_to_be_recorded
         let _ = backup.batch_execute(&format!("KILL QUERY {session}"));
         assert_free_soon(&job.0.name);
         drop(backup);
-        if message.contains("with `true` as its command") {
+        assert_short(&message);
+        if message.contains("docs/") {
+            assert_guide_says(&message, &["the command `true`, add `-n`"]);
             job.assert_run("--once-for v1 -n true", 0, "");
         }
         job.assert_run("--once-for v1 --done-exit-code 0 echo ran", 0, next_output);

@@ -1,23 +1,38 @@
-//! Follows the advice that the program's messages and docs/cli.md give for jobs and missing tables.
+//! Follows the advice that the program's messages and the guides give for jobs and missing tables.
 
 use diesel::connection::SimpleConnection;
-use testkit::common::{get_lock, release_lock};
+use testkit::{
+    common::{get_lock, release_lock},
+    manual::*,
+    program::Program,
+};
 
 use crate::{fixture::*, run_as_job::Job};
 
 #[test]
-fn the_advised_switch_to_calendar_months_runs_no_month_twice_and_is_monitored() {
-    let job = Job::new();
-    let warning = job.assert_run("--once-per 1month echo ran", 0, "ran");
-    assert!(warning.contains("a new job name") && warning.contains("`true`"), "{warning}");
-    job.let_hours_pass(48);
-    let new_name = format!("{}:monthly", job.0.name);
-    let call = |arguments: &[&str]| finish(tool_at(&job.0.url, arguments));
-    assert_eq!(call(&["run", "--once-for", "2026-11", &new_name, "true"]).status, 0);
-    assert_eq!(call(&["run", "--once-for", "2026-11", &new_name, "echo", "ran"]).stdout, "");
-    job.let_hours_pass(48);
-    assert_eq!(call(&["run", "--once-for", "2026-12", &new_name, "echo", "ran"]).stdout, "ran\n");
-    assert_eq!(call(&["jobs", &new_name, "--success-within", "1d"]).status, 0);
+fn the_advised_switch_to_calendar_dates_runs_nothing_twice_and_is_monitored() {
+    for (period, format, unit, last_day, next_day) in [
+        ("1month", "%Y-%m", "months", "2026-01-31", "2026-02-01"),
+        ("3months", "%Y-Q%q", "quarters", "2026-03-31", "2026-04-01"),
+        ("1year", "%Y", "years", "2026-12-31", "2027-01-01"),
+    ] {
+        let job = Job::new();
+        let warning = job.assert_run(&format!("--once-per {period} echo ran"), 0, "ran");
+        assert_short(&warning);
+        assert_guide_says(&warning, &[&format!("`{format}` for {unit}"), "a new name", "`true`", "monitoring"]);
+        job.let_hours_pass(48);
+        let new_name = format!("{}:calendar", job.0.name);
+        let call = |arguments: &[&str]| finish(tool_at(&job.0.url, arguments));
+        let run_on = |day: &str, script: &str| {
+            let key = finish(shell(&format!("date -d {day} +{format}"))).stdout;
+            call(&["run", "--once-for", key.trim(), &new_name, "-c", script])
+        };
+        assert_eq!(run_on("2026-01-01", "true").status, 0);
+        assert_eq!(run_on(last_day, "echo ran").stdout, "");
+        job.let_hours_pass(48);
+        assert_eq!(run_on(next_day, "echo ran").stdout, "ran\n");
+        assert_eq!(call(&["jobs", &new_name, "--success-within", "1d"]).status, 0);
+    }
 }
 
 #[test]
@@ -28,10 +43,10 @@ fn running_true_records_a_success_that_was_not_recorded() {
         conn.batch_execute("RENAME TABLE named_lock_ledger TO moved").unwrap();
         let ended = running.finish();
         assert_eq!(ended.status, 76);
-        assert_one_message(
-            &ended.stderr,
-            "with `true` as its command, with -n, and without -w, -E, -q, --retry-backoff and --max-attempts",
-        );
+        assert_one_message(&ended.stderr, "the job may run again");
+        assert_short(&ended.stderr);
+        let advice = ["the command `true`, add `-n`", "`-w`, `-E`, `-q`, `--retry-backoff` and `--max-attempts`"];
+        assert_guide_says(&ended.stderr, &advice);
         conn.batch_execute("RENAME TABLE moved TO named_lock_ledger").unwrap();
         let record = format!("{once} -n true");
         // A wait for the lock could last into the next period, and `-E 0` would hide that nothing was recorded.
@@ -78,16 +93,23 @@ fn a_monitoring_account_is_advised_only_to_read() {
 }
 
 #[test]
-fn the_advice_for_a_dropped_table_keeps_the_tokens_rising() {
-    for options in ["--fenced", "--fenced -x"] {
-        let (job, line) = (Job::new(), format!("{options} printenv NAMED_LOCK_TOKEN"));
-        job.assert_run(&line, 0, "1");
-        let mut conn = job.0.connect();
-        conn.batch_execute("DROP TABLE named_lock_fences").unwrap();
-        let message = job.assert_run(&line, 69, "");
-        let row = message.split_once("(here `").expect(&message).1.split_once('`').unwrap().0;
-        assert_eq!(finish(tool_at(&job.0.url, &["init", "--apply"])).status, 0);
-        conn.batch_execute(&format!("INSERT INTO named_lock_fences (name, token) VALUES ('{row}', 100)")).unwrap();
-        job.assert_run(&line, 0, "101");
+fn the_advice_for_a_dropped_table_keeps_the_tokens_of_all_locks_rising_and_a_job_due() {
+    let job = Job::new();
+    let locks = [("", "İzmir"), ("-x", "Report")].map(|(option, name)| format!("{option} {}:{name}", job.0.name));
+    let call = |line: &str| Program::start(shell(line).env("DATABASE_URL", &job.0.url)).finish();
+    let run = |lock, key| call(&format!("named-lock run --fenced --once-for {key} {lock} printenv NAMED_LOCK_TOKEN"));
+    assert_eq!(locks.each_ref().map(|lock| run(lock, "v1").stdout), ["1\n"; 2]);
+    let mut conn = job.0.connect();
+    conn.batch_execute("DROP TABLE named_lock_fences").unwrap();
+    let refused = run(&locks[0], "v2");
+    assert_eq!((refused.status, &*refused.stdout), (69, ""));
+    assert_short(&refused.stderr);
+    assert_guide_says(&refused.stderr, &["up.sql", "every lock", "`-x`", "no job options", "UPDATE named_lock_fences"]);
+    conn.batch_execute(include_str!("../../migrations/00000000000001-namedlock_create_named_lock_fences/up.sql"))
+        .unwrap();
+    for lock in &locks {
+        assert_eq!(call(&guides_code(&refused.stderr, "named-lock run").replace("NAME", lock)).status, 0);
     }
+    conn.batch_execute(&guides_code(&refused.stderr, "UPDATE")).unwrap();
+    assert_eq!(locks.each_ref().map(|lock| run(lock, "v2").stdout), ["1000002\n"; 2]);
 }

@@ -23,7 +23,7 @@ fn without_the_table_the_error_names_the_migration() {
     let check = conn.transaction(|conn| fence::check(conn, &name, fencing_token(1))).unwrap_err();
     for error in [section, check] {
         assert!(matches!(error, FenceError::NoTable { .. }), "{error:?}");
-        assert!(error.to_string().contains("00000000000001-namedlock_create_named_lock_fences"), "{error}");
+        assert!(error.to_string().contains("on first use, run `migration::MIGRATIONS`"), "{error}");
     }
     assert_free(&name);
     conn.batch_execute(UP).unwrap();

@@ -2,20 +2,20 @@
 
 use diesel::connection::SimpleConnection;
 use diesel_named_lock::fence::FenceError;
-use testkit::{backend::DbConnection, common::*};
+use testkit::{backend::DbConnection, common::*, manual::*};
 
 use crate::fixture::*;
 
-/// Runs the SQL in the documentation of the module `fence`, for the lock `name`.
-fn raise_tokens(conn: &mut DbConnection, name: &str) {
-    let (_, rest) = include_str!("../../src/fence/mod.rs").split_once("```sql").expect("SQL in the documentation");
-    let sql = rest.split_once("```").unwrap().0.replace("//!", "").replace("shop:report", &name.to_lowercase());
-    conn.batch_execute(&sql).unwrap();
+/// Takes a spare token for each of the locks `names`, and runs the SQL of docs/fencing.md.
+fn raise_tokens(conn: &mut DbConnection, names: &[&str]) {
+    tokens(conn, names);
+    conn.batch_execute(&guides_code("docs/fencing.md#repairing-the-table-of-tokens", "UPDATE")).unwrap();
 }
 
 fn no_table_message(conn: &mut DbConnection, name: &str) -> String {
     let error = conn.with_fenced_lock(name, AMPLE_TIME, |_, _| Ok(())).unwrap_err();
-    assert!(matches!(error, FenceError::NoTable { .. }), "{error:?}");
+    let FenceError::NoTable { source, .. } = &error else { panic!("{error:?}") };
+    assert_short(&error.to_string().replace(&source.to_string(), ""));
     error.to_string()
 }
 
@@ -27,21 +27,23 @@ fn after_a_restore_the_documented_sql_raises_the_tokens_of_locks_with_and_withou
     conn.batch_execute("CREATE TABLE saved AS SELECT * FROM named_lock_fences").unwrap();
     assert_eq!(tokens(&mut conn, &[&old, &old, &new, &new, &new]), [2, 3, 1, 2, 3]);
     conn.batch_execute("DELETE FROM named_lock_fences; INSERT INTO named_lock_fences SELECT * FROM saved").unwrap();
-    raise_tokens(&mut conn, &new);
-    assert_eq!(tokens(&mut conn, &[&old, &new]), [1_000_002, 1_000_001]);
+    raise_tokens(&mut conn, &[&old, &new]);
+    assert_eq!(tokens(&mut conn, &[&old, &new]), [1_000_003, 1_000_002]);
 }
 
 #[test]
 fn the_advice_for_a_dropped_table_keeps_the_tokens_rising() {
-    let (database, name) = (database_with_fences(), unique_name("Dropped"));
+    let (database, name) = (database_with_fences(), unique_name("İzmir"));
     let mut conn = database.connect();
-    let last = token(&mut conn, &name);
+    assert_eq!(tokens(&mut conn, &[&name, &name]), [1, 2]);
     conn.batch_execute("DROP TABLE named_lock_fences").unwrap();
     let message = no_table_message(&mut conn, &name);
-    assert!(message.contains("up.sql") && message.contains("lower-case name"), "{message}");
+    assert_guide_says(&message, &["Stop all programs", "up.sql", "take a spare token", "UPDATE named_lock_fences"]);
     conn.batch_execute(UP).unwrap();
-    raise_tokens(&mut conn, &name);
-    assert!(token(&mut conn, &name) > last);
+    conn.batch_execute("SET autocommit = 0").unwrap();
+    raise_tokens(&mut conn, &[&name]);
+    drop(conn);
+    assert_eq!(token(&mut database.connect(), &name), 1_000_002);
 }
 
 #[test]

@@ -2,7 +2,10 @@
 
 use diesel::connection::SimpleConnection;
 use diesel_named_lock::job::{JobError, JobOutcome, SingletonJob, read_ledger};
-use testkit::common::{AMPLE_TIME, get_lock, release_lock};
+use testkit::{
+    common::{AMPLE_TIME, get_lock, release_lock},
+    manual::*,
+};
 
 use crate::database::*;
 
@@ -12,6 +15,7 @@ fn run_unrecorded(job: &SingletonJob, database: &Database) -> String {
     set_clock(&mut conn, HOUR);
     let error = job.run(&mut conn, |conn| Ok(conn.batch_execute("SET SESSION TRANSACTION READ ONLY")?)).unwrap_err();
     assert!(matches!(error, JobError::NotRecorded { .. }), "{error:?}");
+    assert_short(&error.to_string());
     error.to_string()
 }
 
@@ -22,7 +26,10 @@ fn an_empty_run_without_retry_options_records_a_success_that_was_not_recorded() 
     for (plain, next) in [(job("key").once_for(1), None), (job("period").once_per(DAY), Some(time(DAY)))] {
         let job = plain.clone().retry_backoff(HOUR, HOUR).retry_abandoned_after(HOUR).max_attempts(2);
         let message = run_unrecorded(&job, &database);
-        assert!(message.contains("an empty closure") && message.contains("without `retry_backoff`"), "{message}");
+        assert_guide_says(
+            &message,
+            &["an empty closure", "`retry_backoff`, `retry_abandoned_after` and `max_attempts`"],
+        );
         set_clock(&mut conn, HOUR + MINUTE);
         assert_eq!(run(&job, &mut conn).unwrap(), not_before(time(2 * HOUR)));
         assert_eq!(run(&plain, &mut conn).unwrap(), RAN);
@@ -35,7 +42,7 @@ fn an_empty_run_without_retry_options_records_a_success_that_was_not_recorded() 
 fn an_empty_run_at_the_latest_advised_time_leaves_the_next_period_due() {
     let (database, job) = (database_with_ledger(), job("late").once_per(DAY));
     let message = run_unrecorded(&job, &database);
-    assert!(message.contains("at least a minute left"), "{message}");
+    assert_guide_says(&message, &["at least a minute left", "an empty closure"]);
     let mut conn = database.connect();
     set_clock(&mut conn, DAY - MINUTE);
     assert_eq!(run(&job, &mut conn).unwrap(), RAN);
@@ -49,7 +56,7 @@ fn an_empty_run_does_not_wait_for_the_lock_and_leaves_the_next_period_due() {
     let (database, plain) = (database_with_ledger(), job("waiting").once_per(DAY));
     let job = plain.clone().wait_for_lock(AMPLE_TIME);
     let message = run_unrecorded(&job, &database);
-    assert!(message.contains("and `wait_for_lock`"), "{message}");
+    assert_guide_says(&message, &["Leave out `wait_for_lock`", "If the lock is busy", "step 2"]);
     let (mut conn, mut other_host) = (database.connect(), database.connect());
     assert_eq!(get_lock(&mut other_host, job.name().as_str(), 60), Some(1));
     set_clock(&mut conn, DAY - MINUTE);

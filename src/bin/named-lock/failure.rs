@@ -7,14 +7,9 @@ use diesel_named_lock::{LockName, NamedLockError, job::JobError};
 
 use crate::{exit_status, output::print_stderr};
 
-/// The advice for a job whose command has succeeded, but whose success may be missing from the ledger.
-///
-/// The advised call must not wait for the lock, because the wait could last into the next period. `-E 0` and `-q`
-/// would hide that the lock was busy.
-pub const RECORD_SUCCESS: &str = "if the work is complete, record it by repeating this call with `true` as its \
-                                  command, with -n, and without -w, -E, -q, --retry-backoff and --max-attempts, and \
-                                  retry if the lock is busy; do so only for the same key, or while the period in which \
-                                  the run started has at least a minute left, or you would skip the next run";
+/// The risk and the advice for a job whose command has succeeded, but whose success may be missing from the ledger.
+pub const RECORD_SUCCESS: &str =
+    "the job may run again; to prevent that, see docs/jobs.md#recording-a-success-by-hand in diesel-named-lock";
 
 /// The message and the exit status with which the program ends when it can't do what the user asked for.
 #[derive(Debug, PartialEq, thiserror::Error)]
@@ -42,24 +37,20 @@ impl Failure {
     }
 
     pub fn no_ledger(subject: impl Display, privileges: &str) -> Self {
-        Self::no_table(subject, "named_lock_ledger", privileges, "every job and key will be due again")
-    }
-
-    /// Reports that the table of fencing tokens can't be used. `counter` is the lock whose token was requested.
-    pub fn no_fences(counter: &LockName) -> Self {
-        let if_dropped = format!(
-            "first stop all programs that use tokens, until each lock has a row with its lower-case name (here `{}`) \
-             and a token above any that was issued",
-            counter.as_str().to_lowercase()
-        );
-        Self::no_table("--fenced", "named_lock_fences", "SELECT, INSERT, UPDATE", &if_dropped)
-    }
-
-    fn no_table(subject: impl Display, table: &str, privileges: &str, if_dropped: &str) -> Self {
         Self::unavailable(format!(
-            "{subject} needs a database with an up-to-date table `{table}` that this account may use: name the right \
-             database; if the table was dropped, {if_dropped}; as an administrator, run `named-lock init --apply` and \
-             grant `{privileges} ON {table}`"
+            "{subject} needs a database with an up-to-date table `named_lock_ledger` that this account may use: name \
+             the right database; if the table was dropped, every job and key will be due again; as an administrator, \
+             run `named-lock init --apply` and grant `{privileges} ON named_lock_ledger`"
+        ))
+    }
+
+    /// Reports that the table of fencing tokens can't be used for a run of the lock `name`.
+    pub fn no_fences(name: &LockName, cause: impl Display) -> Self {
+        Self::unavailable(format!(
+            "--fenced for `{name}` needs a table `named_lock_fences` that this account may write to: {cause}; check the \
+             database and the grant `SELECT, INSERT, UPDATE ON named_lock_fences`; on first use, run \
+             `named-lock init --apply`; recreating a dropped table repeats old tokens; see \
+             docs/fencing.md#repairing-the-table-of-tokens in diesel-named-lock"
         ))
     }
 
@@ -98,8 +89,7 @@ impl From<JobError> for Failure {
                 Self::no_ledger(format!("job `{job}`"), "SELECT, INSERT, UPDATE")
             }
             JobError::NotRecorded { job, source, .. } => Self::unavailable(format!(
-                "job `{job}` has run and succeeded, but its ledger did not confirm that and may show the run as \
-                 abandoned and due again: {source}; {RECORD_SUCCESS}"
+                "job `{job}` has run and succeeded, but its ledger did not confirm that: {source}; {RECORD_SUCCESS}"
             )),
             error => Self::unavailable(error),
         }

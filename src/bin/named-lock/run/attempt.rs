@@ -111,7 +111,7 @@ pub async fn attempt(
     };
     let Phase::Ended(status) = stuck else { return Err(NotRun::Disconnected(Failure::no_response())) };
     let risk = match job {
-        Some(_) if status == exit_status::OK => &format!("the job may run again; {RECORD_SUCCESS}"),
+        Some(_) if status == exit_status::OK => RECORD_SUCCESS,
         Some(_) => "the job may run again",
         None => "the lock may have been lost",
     };
@@ -260,7 +260,7 @@ impl Attempt<'_> {
         let turnstile = LockName::new(format!("{held}:shared#wait")).ok().filter(|_| self.options.exclusive);
         match fence::next_token(conn, turnstile.as_ref().unwrap_or(held)).await {
             Ok(token) => Ok(token.to_string()),
-            Err(FenceError::NoTable { name, .. }) => Err(Failure::no_fences(&name)),
+            Err(FenceError::NoTable { source, .. }) => Err(Failure::no_fences(self.options.name(), source)),
             Err(error) => Err(Failure::unavailable(error)),
         }
     }

@@ -102,10 +102,8 @@ impl JobOptions {
         job.check().map_err(Failure::usage)?;
         if let Some(period) = self.once_per.filter(|period| is_months_or_years(*period)) {
             print_stderr(format!(
-                "warning: --once-per {} is {:.2} days, and does not follow the calendar (M is months, m is minutes); for calendar months, \
-                 use --once-for \"$(date +%Y-%m)\" (with \\% in a crontab) under a new job name, on all hosts and in \
-                 monitoring (the new name's fencing tokens start at 1); if this month has already run, \
-                 first make the new call with `true` as its command",
+                "warning: --once-per {} is {:.2} days, and does not follow the calendar (M is months, m is minutes); \
+                 to switch to calendar dates without an extra run, see docs/cli.md#calendar-dates in diesel-named-lock",
                 format_duration(period),
                 period.as_secs_f64() / DAY as f64
             ));
