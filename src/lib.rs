@@ -62,24 +62,22 @@
 //! [the guide](docs::jobs) for details.
 //!
 //! ```rust,no_run
-//! use std::time::Duration;
+//! use std::{error::Error, time::Duration};
 //!
-//! use diesel::prelude::*;
-//! use diesel_named_lock::NamedLockConnection;
+//! use diesel::{prelude::*, r2d2::{ConnectionManager, Pool}};
 //! use diesel_named_lock::job::{JobOutcome, SingletonJob};
 //!
-//! pub fn tick(conn: &mut impl NamedLockConnection) -> QueryResult<JobOutcome<usize>> {
-//!     SingletonJob::new("shop:clean-up")?
-//!         .per_database()
-//!         .once_per(Duration::from_secs(24 * 60 * 60))
-//!         .run(conn, archive_old_carts)
+//! pub fn tick(pool: &Pool<ConnectionManager<MysqlConnection>>) -> Result<JobOutcome<usize>, Box<dyn Error>> {
+//!     let job = SingletonJob::new("shop:clean-up")?.per_database().once_per(Duration::from_secs(24 * 60 * 60));
+//!     Ok(job.run(&mut pool.get()?, |conn| archive_old_carts(conn))?)
 //! }
-//! # fn archive_old_carts(_: &mut impl NamedLockConnection) -> QueryResult<usize> { todo!() }
+//!
+//! fn archive_old_carts(_: &mut MysqlConnection) -> QueryResult<usize> { todo!() }
 //! ```
 //!
-//! Call `tick` with a pooled connection, as in `tick(&mut pool.get()?)`. Don't change the parameter's type to
-//! `&mut MysqlConnection`, because the crate could then not see that the connection belongs to a pool. As a result, the
-//! pool would keep its connection to the read-only server after a failover.
+//! Give the job the pooled connection itself, as in `job.run(&mut pool.get()?, |conn| work(conn))`. Your `work` can
+//! take `&mut MysqlConnection`. But if the job gets that type, it can't see the pool, which then keeps its connection
+//! to a read-only server after a failover.
 //!
 //! # Where to go next
 //!

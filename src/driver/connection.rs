@@ -24,6 +24,9 @@ use crate::statement::backend::NamedLockBackend;
 ///
 /// By default, the bound implies the `Mysql` backend, so the function can also send its own queries. For
 /// `MariadbConnection`, write `NamedLockConnection<Mariadb>`. To accept both backends, use [`AnyConnection`].
+///
+/// A generic connection can't be passed to a function that takes `&mut MysqlConnection`. If your closure calls such
+/// functions, take the pool or its `PooledConnection` instead, as in [the example of a job](crate#a-job).
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a blocking Diesel connection that supports named locks",
     note = "pass a connection from `pool.get()?`, not the pool itself",

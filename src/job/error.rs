@@ -34,12 +34,12 @@ const CREATE_LEDGER: &str = "select the right database; if the table is missing,
 /// `JobError`, for example with `?`, recovers the original error:
 ///
 /// ```no_run
-/// use diesel::prelude::*;
-/// use diesel_named_lock::{NamedLockConnection, job::{JobError, JobOutcome, SingletonJob}};
-/// # fn archive_old_carts(_: &mut impl NamedLockConnection) -> QueryResult<usize> { todo!() }
+/// use diesel::{prelude::*, r2d2::{ConnectionManager, PooledConnection}};
+/// use diesel_named_lock::job::{JobError, JobOutcome, SingletonJob};
+/// # fn archive_old_carts(_: &mut MysqlConnection) -> QueryResult<usize> { todo!() }
 ///
-/// fn clean_up(conn: &mut impl NamedLockConnection) -> QueryResult<JobOutcome<usize>> {
-///     SingletonJob::new("shop:clean-up")?.once_for("2026-11-24").run(conn, archive_old_carts)
+/// fn clean_up(conn: &mut PooledConnection<ConnectionManager<MysqlConnection>>) -> QueryResult<JobOutcome<usize>> {
+///     SingletonJob::new("shop:clean-up")?.once_for("2026-11-24").run(conn, |conn| archive_old_carts(conn))
 /// }
 ///
 /// fn needs_the_migration(error: diesel::result::Error) -> bool {

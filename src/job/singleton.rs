@@ -26,17 +26,18 @@ use crate::{error::NamedLockError, lock::NamedLock, name::LockName};
 /// ```
 ///
 /// ```no_run
-/// use std::{sync::LazyLock, time::Duration};
+/// use std::{error::Error, sync::LazyLock, time::Duration};
 ///
-/// use diesel_named_lock::{NamedLockConnection, job::{JobError, JobOutcome, SingletonJob}};
-/// # fn rebuild_report(_: &mut impl NamedLockConnection) -> Result<(), JobError> { todo!() }
+/// use diesel::{prelude::*, r2d2::{ConnectionManager, Pool}};
+/// use diesel_named_lock::job::{JobOutcome, SingletonJob};
+/// # fn rebuild_report(_: &mut MysqlConnection) -> QueryResult<()> { todo!() }
 ///
 /// static NIGHTLY: LazyLock<SingletonJob> = LazyLock::new(|| {
 ///     SingletonJob::new("shop:nightly-report").expect("a valid name").once_per(Duration::from_secs(24 * 3600))
 /// });
 ///
-/// fn nightly(conn: &mut impl NamedLockConnection) -> Result<(), JobError> {
-///     match NIGHTLY.run(conn, rebuild_report)? {
+/// fn nightly(pool: &Pool<ConnectionManager<MysqlConnection>>) -> Result<(), Box<dyn Error>> {
+///     match NIGHTLY.run(&mut pool.get()?, |conn| rebuild_report(conn))? {
 ///         JobOutcome::Ran(()) => println!("done"),
 ///         JobOutcome::Busy(_) | JobOutcome::NotDue { .. } => {}
 ///     }
@@ -147,7 +148,7 @@ impl SingletonJob {
     /// # use diesel_named_lock::job::{JobError, JobOutcome, SingletonJob};
     /// # fn clean_up(_: &mut MysqlConnection) -> Result<u32, JobError> { Ok(0) }
     /// # fn run(conn: &mut MysqlConnection) -> Result<(), JobError> {
-    /// if let JobOutcome::Ran(removed) = SingletonJob::new("shop:clean-up")?.run(conn, clean_up)? {
+    /// if let JobOutcome::Ran(removed) = SingletonJob::new("shop:clean-up")?.run(conn, |conn| clean_up(conn))? {
     ///     println!("{removed} removed");
     /// }
     /// # Ok(())

@@ -21,8 +21,8 @@ use testkit::{
 };
 
 use crate::copied::{
-    bounded_run::run_for_at_most, front_page, nightly, timer::invoices_at_midnight, two_schedules::back_up,
-    waiting_switch::tick_and_wait,
+    bounded_run::run_for_at_most, front_page, nightly, startup::every_few_minutes, timer::invoices_at_midnight,
+    two_schedules::back_up, waiting_switch::tick_and_wait,
 };
 
 const MIDNIGHT: u32 = 1_900_022_400;
@@ -47,6 +47,17 @@ fn a_daily_job_never_runs_if_it_shares_its_name_with_an_hourly_job() {
             assert_eq!(runs, expected, "{jobs:?}");
         }
     }
+}
+
+#[test]
+fn at_most_every_limits_failed_runs_only_with_a_retry_option() {
+    let database = database();
+    let mut conn = database.connect();
+    conn.run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap();
+    let job = |name| SingletonJob::new(unique_name(name)).unwrap().at_most_every(HOUR);
+    let jobs = [job("default"), job("backoff").retry_backoff(HOUR, HOUR), job("once").max_attempts(1)];
+    let fail = |_: &mut _| Err::<(), _>(anyhow::anyhow!("the disk is full"));
+    assert_eq!(jobs.map(|job| (0..5).filter(|_| job.run(&mut conn, fail).is_err()).count()), [5, 1, 1]);
 }
 
 #[test]
@@ -126,7 +137,7 @@ fn during_the_switch_to_per_database_a_key_waits_for_the_run_of_another_key_and_
     let job = SingletonJob::new(&database.name).unwrap().wait_for_lock(NEVER).idle_limit(NEVER);
     let (waiter, key_b) = (id(&mut new_host), job.clone().once_for("b"));
     let outcome = job.once_for("a").run(&mut old_host, |_| {
-        let call = thread::spawn(move || tick_and_wait(&mut new_host, &key_b, NEVER, NEVER));
+        let call = thread::spawn(move || tick_and_wait(new_host, &key_b, NEVER, NEVER, |_| Ok(())));
         wait_until_waiting(waiter);
         QueryResult::Ok(call)
     });
@@ -140,7 +151,7 @@ fn during_the_switch_to_per_database_a_frozen_waiter_loses_the_old_lock_after_th
     let job = SingletonJob::new(&name).unwrap().once_for("b").wait_for_lock(NEVER).idle_limit(limit);
     let (mut old_host, mut frozen) = (hold_elsewhere(&name), MysqlConnection::establish(proxy.url()).unwrap());
     let waiter = id(&mut frozen);
-    let call = thread::spawn(move || tick_and_wait(&mut frozen, &job, NEVER, limit));
+    let call = thread::spawn(move || tick_and_wait(frozen, &job, NEVER, limit, |_| Ok(())));
     wait_until_waiting(waiter);
     // To the server, a network partition looks the same as a frozen host.
     proxy.partition();
@@ -206,16 +217,21 @@ fn after_a_failover_a_default_pool_recovers_with_at_most_one_failed_tick_per_con
     for mut conn in [&old, &new].map(connect_to) {
         conn.run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap();
         conn.batch_execute(
-            "CREATE TABLE carts (id INT); CREATE USER app@localhost; GRANT ALL ON test.* TO app@localhost",
+            "CREATE TABLE carts (id INT); CREATE TABLE clean_ups (id INT);
+             CREATE USER app@localhost; GRANT ALL ON test.* TO app@localhost",
         )
         .unwrap();
     }
     let proxy = Proxy::to(&old);
-    let pools = [(); 2].map(|()| Pool::new(Manager::new(proxy.url().replace("root", "app"))).unwrap());
+    let pools = [(); 3].map(|()| Pool::new(Manager::new(proxy.url().replace("root", "app"))).unwrap());
     proxy.redirect_to(&new);
     connect_to(&old).batch_execute("SET GLOBAL read_only = ON").unwrap();
     assert!((0..=pools[0].max_size()).any(|_| nightly::tick(&mut pools[0].get().unwrap()).is_ok()));
-    assert!((0..=pools[1].max_size()).any(|_| front_page::tick(&mut pools[1].get().unwrap()).is_ok()));
+    assert!((0..=pools[1].max_size()).any(|_| front_page::tick(&pools[1]).is_ok()));
+    // The README's job has the same name as the front page's, so make it due again.
+    connect_to(&new).batch_execute("DELETE FROM named_lock_ledger").unwrap();
+    assert!((0..=pools[2].max_size()).any(|_| every_few_minutes(&pools[2]).is_ok()));
+    assert_eq!(number(&mut connect_to(&new), "SELECT COUNT(*) AS number FROM clean_ups"), Some(1));
 }
 
 #[test]

@@ -30,7 +30,8 @@ fn assert_service_works(proxy: &RealProxy, database: &Database, first_room: i64)
     // In the second round, no migration is pending and the job is not due.
     for _ in 0..2 {
         at_once(connections::<8>(proxy, database), |mut conn| at_start(&mut conn, HOTEL).unwrap());
-        at_once(connections::<8>(proxy, database), |mut conn| every_few_minutes(&mut conn).unwrap());
+        let pools = [(); 8].map(|()| Pool::builder().max_size(1).build(Manager::new(url(proxy, database))).unwrap());
+        at_once(pools, |pool| every_few_minutes(&pool).unwrap());
         assert_eq!(rows(database, "clean_ups"), 1);
     }
 

@@ -1,12 +1,9 @@
-use std::time::Duration;
+use std::{error::Error, time::Duration};
 
-use diesel::prelude::*;
-use diesel_named_lock::NamedLockConnection;
+use diesel::{prelude::*, r2d2::{ConnectionManager, Pool}};
 use diesel_named_lock::job::{JobOutcome, SingletonJob};
 
-pub fn tick(conn: &mut impl NamedLockConnection) -> QueryResult<JobOutcome<usize>> {
-    SingletonJob::new("shop:clean-up")?
-        .per_database()
-        .once_per(Duration::from_secs(24 * 60 * 60))
-        .run(conn, archive_old_carts)
+pub fn tick(pool: &Pool<ConnectionManager<MysqlConnection>>) -> Result<JobOutcome<usize>, Box<dyn Error>> {
+    let job = SingletonJob::new("shop:clean-up")?.per_database().once_per(Duration::from_secs(24 * 60 * 60));
+    Ok(job.run(&mut pool.get()?, |conn| archive_old_carts(conn))?)
 }

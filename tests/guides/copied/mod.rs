@@ -17,7 +17,7 @@ pub mod bounded_run;
 pub mod email;
 pub mod error_type;
 pub mod front_page {
-    fn archive_old_carts(conn: &mut impl NamedLockConnection) -> QueryResult<usize> {
+    fn archive_old_carts(conn: &mut MysqlConnection) -> QueryResult<usize> {
         diesel::sql_query("DELETE FROM carts").execute(conn)
     }
 
@@ -101,7 +101,7 @@ pub mod service {
     include!("service.rs");
 }
 pub mod startup {
-    fn clean_up(conn: &mut impl NamedLockConnection) -> QueryResult<()> {
+    fn clean_up(conn: &mut MysqlConnection) -> QueryResult<()> {
         diesel::sql_query("INSERT INTO clean_ups VALUES (1)").execute(conn).map(drop)
     }
 

@@ -1,8 +1,8 @@
-use std::time::Duration;
+use std::{error::Error, time::Duration};
 
-use diesel::prelude::*;
+use diesel::{prelude::*, r2d2::{ConnectionManager, Pool}};
 use diesel_migrations::EmbeddedMigrations;
-use diesel_named_lock::{NamedLockConnection, job::SingletonJob, migration::{self, MigrationError, MigrationExt}};
+use diesel_named_lock::{job::SingletonJob, migration::{self, MigrationError, MigrationExt}};
 
 pub fn at_start(conn: &mut impl MigrationExt, yours: EmbeddedMigrations) -> Result<(), MigrationError> {
     conn.run_pending_migrations_locked(yours, Duration::from_secs(600))?;
@@ -10,8 +10,8 @@ pub fn at_start(conn: &mut impl MigrationExt, yours: EmbeddedMigrations) -> Resu
     Ok(())
 }
 
-pub fn every_few_minutes(conn: &mut impl NamedLockConnection) -> QueryResult<()> {
+pub fn every_few_minutes(pool: &Pool<ConnectionManager<MysqlConnection>>) -> Result<(), Box<dyn Error>> {
     let job = SingletonJob::new("shop:clean-up")?.per_database().once_per(Duration::from_secs(24 * 60 * 60));
-    println!("{}", job.run(conn, clean_up)?);
+    println!("{}", job.run(&mut pool.get()?, |conn| clean_up(conn))?);
     Ok(())
 }

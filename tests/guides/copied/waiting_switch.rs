@@ -1,17 +1,19 @@
 use std::time::Duration;
 
+use diesel::prelude::*;
 use diesel_named_lock::{
-    NamedLock, NamedLockConnection,
+    NamedLock,
     job::{JobError, JobOutcome, SingletonJob},
 };
 
-/// Pass the times that the job has in `wait_for_lock` and `idle_limit`.
+/// Pass a new connection, and the times that the job has in `wait_for_lock` and `idle_limit`.
 pub fn tick_and_wait(
-    conn: &mut impl NamedLockConnection,
+    mut conn: MysqlConnection,
     job: &SingletonJob,
     wait: Duration,
     idle_limit: Duration,
+    work: impl FnOnce(&mut MysqlConnection) -> QueryResult<()>,
 ) -> Result<JobOutcome<()>, JobError> {
     let old_lock = NamedLock::new(job.lock_name())?.timeout(wait).idle_limit(idle_limit);
-    old_lock.run(conn, |conn| job.clone().per_database().run(conn, |_| Ok(()))) // Your work.
+    old_lock.run(&mut conn, |conn| job.clone().per_database().run(conn, |conn| Ok(work(conn)?)))
 }
