@@ -1,8 +1,12 @@
 //! Tests `named-lock break`, which kills the session that holds a lock.
 
-use testkit::common::{assert_free_soon, hold_elsewhere, holder, unique_name};
+use diesel_named_lock::job::SingletonJob;
+use testkit::{
+    common::{assert_free_soon, hold_elsewhere, holder, unique_name},
+    database::database,
+};
 
-use crate::{fixture::*, terminal::Terminal};
+use crate::{fixture::*, run_as_job::Job, terminal::Terminal};
 
 #[test]
 fn break_asks_for_confirmation_and_kills_the_holder_only_after_a_yes() {
@@ -67,4 +71,28 @@ fn break_reports_a_free_lock_and_exits_with_1() {
     let name = unique_name("free");
     let nothing = finish(tool(&["break", &name, "--yes"]));
     assert_eq!((nothing.status, nothing.stdout), (1, format!("`{name}` is free\n")));
+}
+
+#[test]
+fn holder_and_break_name_the_lock_of_a_job_in_the_current_database_and_kill_nothing() {
+    let job = Job::new();
+    let (name, mut running) = (&job.0.name, job.start_running("--per-database --once-for v1"));
+    let lock = SingletonJob::new(name).unwrap().per_database().lock_name_on(&mut job.0.connect()).unwrap();
+    let session = holder(lock.as_str()).expect("a holder");
+    let hint = format!("`{name}` is free; the job's lock in this database, `{lock}`, is held by connection {session} ");
+    let (without_ledger, no_database) = (database(), job.0.url.replace(name, ""));
+    for arguments in [&["holder", name][..], &["break", name, "--yes"]] {
+        for url in [&job.0.url, &job.0.url_with_grants(&["CREATE ON other"])] {
+            let found = finish(tool_at(url, arguments));
+            assert_eq!((found.status, &*found.stderr), (1, ""));
+            assert!(found.stdout.starts_with(&hint), "{}", found.stdout);
+        }
+        for url in [&without_ledger.url, &no_database] {
+            let free = finish(tool_at(url, arguments));
+            assert_eq!((free.status, free.stdout, &*free.stderr), (1, format!("`{name}` is free\n"), ""));
+        }
+    }
+    assert_eq!(holder(lock.as_str()), Some(session));
+    assert_eq!(finish(tool(&["break", lock.as_str(), "--yes"])).status, 0);
+    assert_eq!(running.finish().status, 76);
 }
