@@ -26,7 +26,8 @@
 //!    session and the pool closes the connection.
 //!
 //! If a section returns `Ok`, no other session held the lock while the closure ran. If the crate can't be certain of
-//! that, the section returns the error [`Lost`](NamedLockError::Lost).
+//! that, the section fails. The error is [`Lost`](NamedLockError::Lost), unless the closure or its `COMMIT` has already
+//! failed, as is usual when the session has ended.
 //!
 //! To run the closure in a transaction, use [`with_named_lock_transaction`](NamedLockExt::with_named_lock_transaction).
 //! If your functions take an enum or a struct that wraps the connection, use [`NamedLock::run_within`].

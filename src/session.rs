@@ -97,9 +97,9 @@ impl fmt::Display for ConnectionId {
 ///
 /// # What it does to long closures
 ///
-/// **A closure that leaves its connection unused for as long as the limit loses its lock.** The section then returns
-/// [`Lost`](crate::NamedLockError::Lost). Run long computations inside
-/// [`keep_alive_while`](crate::NamedLockExt::keep_alive_while), with an interval of at most a third of the limit.
+/// **A closure that leaves its connection unused for as long as the limit loses its lock.** The section then fails. Run
+/// long computations inside [`keep_alive_while`](crate::NamedLockExt::keep_alive_while), with an interval of at most a
+/// third of the limit.
 ///
 /// # What it does not promise
 ///

@@ -238,6 +238,9 @@ pub enum NamedLockError {
     /// The closure has run, but afterwards the server did not confirm that this session still held the lock. Another
     /// session may have held the lock while the closure ran.
     ///
+    /// **A lost session often gives another error**, so don't alert on this variant alone. A closure that uses `?`
+    /// returns its statement's error, and a locked transaction returns the error of its `COMMIT`.
+    ///
     /// Normally, this session no longer holds the lock. If the session had to be killed, the lock becomes free once the
     /// server has cleaned up the session, which takes a few milliseconds.
     ///

@@ -20,7 +20,7 @@ use crate::{
 /// on another connection has checked the same lock and is still open.
 ///
 /// If the future is dropped before it completes, the call may have used up a token, which is never issued again. The
-/// connection is marked as broken, and a section around this call returns [`Lost`](NamedLockError::Lost).
+/// connection is marked as broken, and a section around this call fails.
 ///
 /// ```no_run
 /// # use std::time::Duration;

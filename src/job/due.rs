@@ -7,7 +7,7 @@ use super::period::Periods;
 /// The options of a job that determine when it may run again.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub(super) struct Policy {
-    /// The minimum time from the start of one run to the start of the next (`at_most_every`).
+    /// The minimum time from the start of a successful run to the start of the next (`at_most_every`).
     pub(super) interval: Option<Duration>,
     /// The minimum time from the start of an abandoned run to its retry (`retry_abandoned_after`).
     pub(super) abandoned_after: Duration,

@@ -82,7 +82,7 @@ impl SingletonJob {
         Self(self.0.offset(offset))
     }
 
-    /// Limits the job to one run in each `interval`. See the blocking
+    /// Limits the job to one successful run in each `interval`. See the blocking
     /// [`SingletonJob::at_most_every`](crate::job::SingletonJob::at_most_every) for details.
     pub fn at_most_every(self, interval: Duration) -> Self {
         Self(self.0.at_most_every(interval))

@@ -143,7 +143,8 @@ pub enum JobState {
         /// When the run ended.
         ended: SystemTime,
     },
-    /// The closure returned an error, panicked, lost its lock, or left a transaction open.
+    /// The closure returned an error, panicked, released its lock with raw SQL, or left a transaction open. A run whose
+    /// session has ended is [`Abandoned`](Self::Abandoned) instead.
     #[non_exhaustive]
     Failed {
         /// When the run ended.

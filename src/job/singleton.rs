@@ -10,9 +10,9 @@ use crate::{error::NamedLockError, lock::NamedLock, name::LockName};
 
 /// A job that runs on only one of several machines.
 ///
-/// You can limit the job to one run in each period, one run for each key, or at most one run in an interval. Without
-/// such a limit, the only guarantee is that two runs don't overlap. A `SingletonJob` is cheap to clone, and any thread
-/// can run it on any connection.
+/// You can limit the job to one successful run in each period, for each key, or in an interval. Without such a limit,
+/// the only guarantee is that two runs don't overlap. A `SingletonJob` is cheap to clone, and any thread can run it on
+/// any connection.
 ///
 /// A lock alone does not prevent repeated runs. Suppose that cron starts a job on three machines within two seconds,
 /// and the job takes 100 ms. Each machine then acquires the lock in turn, and the job runs three times. To prevent
@@ -65,8 +65,8 @@ use crate::{error::NamedLockError, lock::NamedLock, name::LockName};
 ///
 /// If the server's clock is set back, the last run may seem to have started in the future. The job is then due one
 /// whole interval after the first call that notices this. If the clock is corrected before that interval is over, the
-/// interval counts from the run's start again. As a result, there are never two runs in one interval, and a clock that
-/// was years ahead delays a job by an interval or two, not by years.
+/// interval counts from the run's start again. As a result, there are never two successful runs in one interval, and a
+/// clock that was years ahead delays a job by an interval or two, not by years.
 ///
 /// If the server's clock jumps ahead, the current interval ends early. The job can't detect such a jump.
 ///
@@ -81,7 +81,7 @@ use crate::{error::NamedLockError, lock::NamedLock, name::LockName};
 ///   [`retry_abandoned_after`](Self::retry_abandoned_after).
 /// * **A run is not exclusive after its session has ended.** The server releases the lock when the session ends. Even
 ///   if the closure continues, the run counts as abandoned, and another machine may start the job. The first machine
-///   finds out at the end of its run, when it gets [`NamedLockError::Lost`].
+///   finds out when its next statement fails, or at the end of its run.
 /// * **Options are not shared between machines.** If machines run the same job with different options, each machine
 ///   applies its own options.
 /// * **Jobs in different databases are not independent.** Each database has its own ledger, but a lock belongs to the
@@ -210,10 +210,12 @@ impl SingletonJob {
         self
     }
 
-    /// Limits the job to one run in each `interval`, measured from the start of one run to the start of the next. The
-    /// limit applies to all [keys](Self::once_for) of the job together.
+    /// Limits the job to one successful run in each `interval`, measured from the start of that run to the start of the
+    /// next. The limit applies to all [keys](Self::once_for) of the job together.
     ///
-    /// This is a rate limit: a late run delays all later ones. For "once a day", use [`once_per`](Self::once_per).
+    /// **By default, a failed or abandoned run is retried at the next call.** To limit retries, add
+    /// [`retry_backoff`](Self::retry_backoff) or [`max_attempts`](Self::max_attempts). A late run delays all later
+    /// ones. For "once a day", use [`once_per`](Self::once_per).
     ///
     /// **[Each schedule needs its own name](crate::docs::jobs#one-name-for-each-schedule).** If two jobs share a name,
     /// the runs of each count for both, so the job with the longer interval may never be due.
@@ -298,7 +300,7 @@ impl SingletonJob {
     /// Sets how long the server keeps the lock of a host that has vanished. After that, the run is abandoned and
     /// another host can take over.
     ///
-    /// Defaults to the session's `wait_timeout`, usually 8 hours.
+    /// Defaults to the session's `wait_timeout`, usually 8 hours. A longer `limit` never raises that timeout.
     ///
     /// **A closure that leaves its connection idle for longer than `limit` also loses the lock**, unless you use
     /// [`run_kept_alive`](Self::run_kept_alive). As with [`NamedLock::idle_limit`], `limit` must be from 1 second to

@@ -254,7 +254,7 @@ impl NamedLock {
     /// Sets how long the session may be idle during the section before the server closes the session and frees its
     /// locks.
     ///
-    /// By default there is no idle limit, so the session's own timeouts apply.
+    /// By default there is no idle limit, so the session's own timeouts apply. An idle limit never raises them.
     ///
     /// The idle limit bounds how long a host's locks stay held after a power failure or a network failure on that host.
     /// It also bounds how long a batch of statements can hang after `KILL QUERY` has interrupted the batch.

@@ -72,7 +72,7 @@ impl Watch {
     ///   [`keep_alive_while`](crate::NamedLockExt::keep_alive_while) does not make this check.
     ///
     /// Once this method has returned `true`, it always returns `true`. You should then stop computing, because the
-    /// section returns [`Lost`](crate::NamedLockError::Lost) even if the session turns out to be alive.
+    /// section fails even if the session turns out to be alive.
     ///
     /// A result of `false` does not prove that the lock is still held. In a network partition, a blocking ping hangs
     /// instead of failing, and an async ping fails only after its [time limit](crate::docs::nonblocking#time-limits).

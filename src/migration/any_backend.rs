@@ -60,7 +60,7 @@ fn last_applied<DB: NamedLockBackend>(
     newest_applied(harness, source, 1)?.pop().ok_or_else(|| MigrationError::unplanned(Diesels::NoMigrationRun))
 }
 
-/// Returns at most `count` of the applied migrations, newest first.
+/// Returns at most `count` of the applied migrations, highest version first.
 fn newest_applied<DB: NamedLockBackend>(
     harness: &mut impl MigrationHarness<DB>,
     source: impl MigrationSource<DB>,

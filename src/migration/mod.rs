@@ -57,9 +57,11 @@
 //! # What a migration leaves in its session
 //!
 //! A session keeps what a migration has set in it, such as `foreign_key_checks = 0`, and the next user of a pooled
-//! connection would inherit that setting. So after a success, [`MigrationExt`] unlocks tables, and restores the
-//! session's system variables and current database. The connection stays usable. User variables, temporary tables,
-//! roles and named locks stay in the session, as they do with Diesel alone. A migration must clean those up itself.
+//! connection would inherit that setting. So after the call's last migration, [`MigrationExt`] unlocks tables, and
+//! restores the session's system variables and current database. The connection stays usable. User variables, temporary
+//! tables, roles and named locks stay in the session, as they do with Diesel alone. A migration must clean those up
+//! itself. Nothing is restored between migrations, so a `SET` or `USE` reaches the later migrations of the same call,
+//! as with Diesel alone.
 //!
 //! If a migration fails or panics, `MigrationExt` kills the session. A pool replaces the connection, but you must
 //! reconnect if the connection does not come from a pool. If the call is inside another section, that section loses its
@@ -71,7 +73,7 @@
 //!
 //! Your migrations and this crate's [`MIGRATIONS`] are both recorded in Diesel's table `__diesel_schema_migrations`.
 //! Diesel identifies each migration by a version string. The version strings of this crate's migrations end in
-//! `namedlock`, so they never collide with one that is a date. They also sort before every date, so the last migration
+//! `namedlock`, so they never collide with one that is a date. They also sort before every date, so the highest version
 //! is always one of yours. Run one set after the other, in any order, on the same connection:
 //!
 //! ```no_run
@@ -251,7 +253,9 @@ pub trait MigrationExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> + 
         locked(self, timeout, |harness| any_backend::run_pending(harness, source))
     }
 
-    /// Reverts the last migration that was applied, and returns its version.
+    /// Reverts the applied migration with the highest version, and returns its version.
+    ///
+    /// As in Diesel, that need not be the migration that ran last, for example after you have merged an older branch.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -281,7 +285,7 @@ pub trait MigrationExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> + 
         locked(self, timeout, |harness| Ok([any_backend::revert_last(harness, source)?])).map(|[version]| version)
     }
 
-    /// Reverts all migrations, newest first, and returns the versions that this call reverted.
+    /// Reverts all migrations, highest version first, and returns the versions that this call reverted.
     ///
     /// This can [drop this crate's tables](crate::migration#two-sets-of-migrations), and with them your fencing tokens
     /// and job runs.
@@ -314,8 +318,10 @@ pub trait MigrationExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> + 
         locked(self, timeout, |harness| any_backend::revert_all(harness, source))
     }
 
-    /// Reverts the last migration that was applied, runs it again, and returns its version. No other process can run
-    /// migrations in between.
+    /// Reverts the applied migration with the highest version, runs it again, and returns its version. No other process
+    /// can run migrations in between.
+    ///
+    /// As in Diesel, that need not be the migration that ran last, for example after you have merged an older branch.
     ///
     /// ```no_run
     /// # use std::time::Duration;

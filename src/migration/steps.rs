@@ -35,7 +35,10 @@ where
     any_backend::run_pending(harness, source)
 }
 
-/// Reverts the last migration that was applied, and returns its version. Acquires no lock: call it inside a section.
+/// Reverts the applied migration with the highest version, and returns its version. Acquires no lock: call it inside a
+/// section.
+///
+/// As in Diesel, that need not be the migration that ran last, for example after you have merged an older branch.
 ///
 /// ```no_run
 /// # use diesel::MysqlConnection;
@@ -51,8 +54,8 @@ where
 ///
 /// # Errors
 ///
-/// Returns [`MigrationError::Unplanned`] if no migration is applied, or if the last one is not in `source`. Returns
-/// [`MigrationError::Failed`] if reverting the migration fails.
+/// Returns [`MigrationError::Unplanned`] if no migration is applied, or if the highest applied version is not in
+/// `source`. Returns [`MigrationError::Failed`] if reverting the migration fails.
 pub fn revert_last<H, S>(harness: &mut H, source: S) -> Result<MigrationVersion<'static>, MigrationError>
 where
     H: MigrationHarness<Mysql>,
@@ -61,8 +64,8 @@ where
     any_backend::revert_last(harness, source)
 }
 
-/// Reverts all migrations, newest first, and returns the versions that it reverted. Acquires no lock: call it inside
-/// a section.
+/// Reverts all migrations, highest version first, and returns the versions that it reverted. Acquires no lock: call it
+/// inside a section.
 ///
 /// This can [drop this crate's tables](crate::migration#two-sets-of-migrations), and with them your fencing tokens and
 /// job runs.
@@ -91,8 +94,10 @@ where
     any_backend::revert_all(harness, source)
 }
 
-/// Reverts the last migration that was applied, runs it again, and returns its version. Acquires no lock: call it
-/// inside a section.
+/// Reverts the applied migration with the highest version, runs it again, and returns its version. Acquires no lock:
+/// call it inside a section.
+///
+/// As in Diesel, that need not be the migration that ran last, for example after you have merged an older branch.
 ///
 /// ```no_run
 /// # use diesel::MysqlConnection;

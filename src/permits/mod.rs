@@ -45,10 +45,10 @@ use crate::{
 /// turnstile first come, first served. Like any named lock, a permit belongs to a session, so the permit can't leak. If
 /// a process dies, the server frees the permit of that process at once.
 ///
-/// A permit stays held until its section ends. As with any lock, the section returns [`Lost`](NamedLockError::Lost)
-/// instead of `Ok` if the permit was lost. Log lines and errors name the specific lock that they concern, such as
-/// `mail:permit#2`. The exceptions are [`AlreadyHeld`](NamedLockError::AlreadyHeld) and errors from a pool's queue,
-/// which use the name `mail:permit` for all permits. These names are the same in all versions of this crate.
+/// A permit stays held until its section ends. As with any lock, the section fails if the permit was lost. Log lines
+/// and errors name the specific lock that they concern, such as `mail:permit#2`. The exceptions are
+/// [`AlreadyHeld`](NamedLockError::AlreadyHeld) and errors from a pool's queue, which use the name `mail:permit` for
+/// all permits. These names are the same in all versions of this crate.
 ///
 /// [`NamedLock::holders`] returns the sessions that hold permits.
 /// [`NamedLocks::grouped`](crate::operator::NamedLocks::grouped) lists both the holders and the waiters, for all names.

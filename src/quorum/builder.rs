@@ -58,9 +58,8 @@ where
     /// Sets the node whose connection the closure receives, and requires every majority to include this node.
     ///
     /// Suppose that all programs require the same home, and that all data that the lock protects is on that server.
-    /// Then `Ok` gives the same guarantee as a single-server lock. This is true even if other sections end as
-    /// [`Lost`](super::QuorumError::Lost). The drawback is that nobody can acquire the lock while that server is
-    /// unavailable.
+    /// Then `Ok` gives the same guarantee as a single-server lock. This is true even if other sections lose the lock.
+    /// The drawback is that nobody can acquire the lock while that server is unavailable.
     pub fn required_home(mut self, name: impl Into<String>) -> Self {
         (self.home, self.is_required) = (Some(name.into()), true);
         self

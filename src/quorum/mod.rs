@@ -220,9 +220,9 @@ type Turn = line::Turn<LockName, Infallible>;
 /// chooses another home, unless you have set a [`required_home`](QuorumBuilder::required_home).
 ///
 /// If the home is unreachable for a whole idle limit while the closure runs, the quorum releases the lock on the other
-/// nodes, and the section ends as [`Lost`](QuorumError::Lost). To check the home, the quorum uses a spare connection
-/// from the home's pool. Sections leave one connection free for this purpose if they can. The home also counts as
-/// unreachable if its server refuses the spare connection.
+/// nodes, and the section fails. To check the home, the quorum uses a spare connection from the home's pool. Sections
+/// leave one connection free for this purpose if they can. The home also counts as unreachable if its server refuses
+/// the spare connection.
 ///
 /// Give a quorum its own pools. While other code is using every connection of the home's pool, the quorum can't check
 /// the home, and assumes that it is healthy.
@@ -252,11 +252,11 @@ type Turn = line::Turn<LockName, Infallible>;
 ///
 /// # What it does not promise
 ///
-/// * **A section that ends as [`Lost`](QuorumError::Lost) may overlap a section that ends as `Ok`**, because the
-///   section that lost the lock keeps running until it notices the loss. To protect your data, write through the
-///   connection that the closure receives, or use a [fencing token](crate::docs::fencing) from a single table that all
-///   nodes share. If all closures run on the same [`required_home`](QuorumBuilder::required_home), the lock on that
-///   node keeps them from overlapping, just as a single-server lock does.
+/// * **A section that fails may overlap a section that ends as `Ok`**, because the section that lost the lock keeps
+///   running until it notices the loss. To protect your data, write through the connection that the closure receives,
+///   or use a [fencing token](crate::docs::fencing) from a single table that all nodes share. If all closures run on
+///   the same [`required_home`](QuorumBuilder::required_home), the lock on that node keeps them from overlapping, just
+///   as a single-server lock does.
 /// * **All programs must use the same nodes.** They must give the same names to the same servers, and connect to each
 ///   server directly. A virtual IP address, a DNS name or a proxy that points to another server after a failover is
 ///   **not safe**. This crate stops using a node whose pool connects to a different server than before, but it can only

@@ -62,3 +62,11 @@ fn options_may_follow_the_name_and_file_descriptors_are_refused() {
         assert_eq!(finish(tool(arguments)).status, 64, "{arguments:?}");
     }
 }
+
+#[test]
+fn options_after_an_unquoted_script_are_the_programs_own() {
+    let ran = finish(tool(&["run", &unique_name("unquoted"), "-c", "echo", "--verbose"]));
+    assert_eq!((ran.status, &*ran.stdout), (0, "\n"));
+    assert!(ran.stderr.contains("getting lock took"), "{}", ran.stderr);
+    assert_eq!(finish(shell("flock /dev/null -c echo --verbose")).status, 64);
+}

@@ -114,6 +114,17 @@ fn an_applications_error_type_reports_only_transient_errors_as_busy() {
 }
 
 #[test]
+fn an_applications_error_type_reports_a_nested_section_as_busy_after_the_outer_closure_has_written() {
+    let (database, inner) = (database(), unique_name("inner"));
+    let _holder = hold_elsewhere(&inner);
+    let nested = database.connect().with_named_lock(unique_name("outer"), AMPLE_TIME, |conn| {
+        conn.batch_execute("CREATE TABLE written (id INT)")?;
+        conn.with_named_lock(&inner, Duration::ZERO, |_| Ok(()))
+    });
+    assert!(matches!(nested, Err(ShopError::Busy(_))) && database.has_table("written"), "{nested:?}");
+}
+
+#[test]
 fn email_addresses_that_a_column_treats_as_equal_share_a_lock_or_are_refused() {
     let database = database();
     let mut conn = database.connect();

@@ -1,6 +1,7 @@
 //! Tests reverting and redoing migrations.
 
 use diesel::connection::SimpleConnection;
+use diesel_migrations::MigrationHarness;
 use diesel_named_lock::migration::{MigrationError, MigrationExt, Step};
 
 use testkit::common::*;
@@ -17,6 +18,19 @@ fn the_last_migration_is_reverted_and_its_version_returned() {
     assert_eq!(applied(&database), ["2", "1"]);
     assert!(!database.has_table("three"));
     assert_free(&lock_name(&database));
+}
+
+#[test]
+fn revert_and_redo_take_the_highest_version_as_diesel_does_even_if_a_lower_one_ran_later() {
+    let (database, merged) = (database(), three_tables());
+    let mut conn = database.connect();
+    let branch =
+        migrations(&[("2_two", "CREATE TABLE two (id INT)", ""), ("3_three", "CREATE TABLE three (id INT)", "")]);
+    conn.run_pending_migrations_locked(source(&branch), AMPLE_TIME).unwrap();
+    assert_eq!(version_strings(conn.run_pending_migrations_locked(source(&merged), AMPLE_TIME).unwrap()), ["1"]);
+    assert_eq!(conn.redo_last_migration_locked(source(&merged), AMPLE_TIME).unwrap().to_string(), "3");
+    assert_eq!(conn.revert_last_migration(source(&merged)).unwrap().to_string(), "3");
+    assert_eq!(conn.revert_last_migration_locked(source(&merged), AMPLE_TIME).unwrap().to_string(), "2");
 }
 
 #[test]

@@ -17,6 +17,7 @@ use diesel::{
     migration::{Migration, MigrationMetadata, MigrationName, MigrationSource, Result as AnyResult},
     prelude::*,
 };
+use diesel_migrations::MigrationHarness;
 use diesel_named_lock::{
     NamedLockExt,
     migration::{self, MigrationError, MigrationExt},
@@ -325,5 +326,19 @@ fn migrations_run_although_the_crates_statements_are_interrupted_repeatedly() {
         let ran = conn.run_pending_migrations_locked(source(&migrations), AMPLE_TIME);
         let ran = ran.unwrap_or_else(|error| panic!("{statement} interrupted {times} times: {error}"));
         assert_eq!((version_strings(ran).len(), proxy.interrupted()), (3, times), "{statement}");
+    }
+}
+
+#[test]
+fn a_setting_reaches_the_later_migrations_of_the_same_call_as_with_diesel_alone() {
+    let folder = migrations(&[
+        ("1_set", "SET foreign_key_checks = 0", ""),
+        ("2_read", "CREATE TABLE seen AS SELECT @@foreign_key_checks AS number", ""),
+    ]);
+    let (locked, control) = (database(), database());
+    locked.connect().run_pending_migrations_locked(source(&folder), AMPLE_TIME).unwrap();
+    control.connect().run_pending_migrations(source(&folder)).unwrap();
+    for database in [locked, control] {
+        assert_eq!(number(&mut database.connect(), "SELECT number FROM seen"), Some(0));
     }
 }

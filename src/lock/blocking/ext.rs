@@ -168,8 +168,7 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     ///
     /// A failed ping is retried, because `KILL QUERY` may have interrupted it. There are at most 20 attempts in total.
     /// If all attempts fail, [`Watch::is_lost`] returns `true` from then on, and the connection is marked as broken, so
-    /// that a pool closes it. After `compute` has returned, the crate kills the session, and the section returns
-    /// [`Lost`](NamedLockError::Lost).
+    /// that a pool closes it. After `compute` has returned, the crate kills the session, and the section fails.
     ///
     /// Choose an interval well below the shortest time that the session may be idle. A third of that time leaves room
     /// for a late ping. This method does not validate the interval, so if the interval is too long, the server closes

@@ -43,8 +43,8 @@ impl NamedLock {
     /// # What it does not promise
     ///
     /// * The server frees the lock if the session ends, and another session may then acquire it. A closure that leaves
-    ///   the connection unused for a long time does not notice that the lock was lost. The loss is reported only at the
-    ///   end of the section, as [`NamedLockError::Lost`]. Run long computations inside
+    ///   the connection unused for a long time does not notice that the lock was lost. The loss is reported only by its
+    ///   next statement, or at the end of the section. Run long computations inside
     ///   [`keep_alive_while`](crate::NamedLockExt::keep_alive_while).
     /// * Data that you read before the section, or from a replica, may be stale. Read what you check inside `work`, on
     ///   the connection that `work` receives.

@@ -138,7 +138,7 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     ///
     /// The session is pinged immediately and then every `interval`. Each ping takes one round trip. An interval below
     /// one millisecond is treated as one millisecond. If the session does not respond, [`Watch::is_lost`] returns
-    /// `true` from then on, and the section returns [`Lost`](NamedLockError::Lost).
+    /// `true` from then on, and the section fails.
     ///
     /// `compute` must be async, because pings can be sent only while it awaits. Move any long computation that does not
     /// await into `spawn_blocking`.

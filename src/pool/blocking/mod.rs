@@ -383,8 +383,8 @@ impl<M: ManageConnection> NamedLockPoolBuilder<M> {
     ///
     /// * **If the session is lost, several sections fail.** Every section whose hand-off was not yet confirmed returns
     ///   [`Lost`](crate::NamedLockError::Lost). That can affect up to eight sections instead of one.
-    /// * A closure may start on a session that has already lost the lock. Its section returns
-    ///   [`Lost`](crate::NamedLockError::Lost), but only after the closure has run.
+    /// * A closure may start on a session that has already lost the lock. Its section fails, but only after the closure
+    ///   has run.
     /// * If a closure begins a transaction with raw SQL and leaves it open, the transaction may be handed off together
     ///   with the lock, even on MariaDB. Without group confirmation, such a hand-off happens only on MySQL.
     /// * If the pool has no idle connection, a section can't query the server itself. It then waits until a later

@@ -144,7 +144,7 @@ const HAS_TURN: &str = "a lock that is handed off is in its turn";
 /// The session's id was reported by the server itself, and the server confirms before the kill that this id still holds
 /// the lock. Even so, another client may hold the same lock under the same id, for example after a server restart, or
 /// because ProxySQL has given it the closed connection's session. That client's session would be killed, and its
-/// section would return `Lost`. `docs/deployments.md` names the setting that stops ProxySQL from reusing the session.
+/// section would fail. `docs/deployments.md` names the setting that stops ProxySQL from reusing the session.
 pub(super) struct KillOnDrop<P: ConnectionPool<DB>, DB: NamedLockBackend> {
     /// `None` after `disarm`, which cancels the kill.
     shared: Option<Arc<Shared<P, DB>>>,

@@ -108,7 +108,7 @@ pub struct RunOptions {
     pub grace: Duration,
 
     /// If the server receives nothing from this run for this long, it frees the lock. That can happen, for example,
-    /// after a network failure
+    /// after a network failure. A shorter wait_timeout of the server still applies
     #[arg(long, value_name = "TIME", value_parser = idle_limit, default_value = "1m")]
     pub idle_limit: Duration,
 
@@ -120,7 +120,8 @@ pub struct RunOptions {
     #[arg(short = 'F', long = "no-fork", conflicts_with = "_close")]
     _no_fork: bool,
 
-    /// Run this script with $SHELL -c, or with /bin/sh -c if SHELL is not set
+    /// Run this script with $SHELL -c, or with /bin/sh -c if SHELL is not set. Quote the script together with its
+    /// options, or named-lock takes those options as its own
     #[arg(short = 'c', long = "command", value_name = "SCRIPT", conflicts_with = "words")]
     script: Option<OsString>,
 
