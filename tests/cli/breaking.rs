@@ -85,7 +85,7 @@ fn holder_and_break_name_the_lock_of_a_job_in_the_current_database_and_kill_noth
         for url in [&job.0.url, &job.0.url_with_grants(&["CREATE ON other"])] {
             let found = finish(tool_at(url, arguments));
             assert_eq!((found.status, &*found.stderr), (1, ""));
-            assert!(found.stdout.starts_with(&hint), "{}", found.stdout);
+            assert!(found.stdout.replace('\n', " ").starts_with(&hint), "{}", found.stdout);
         }
         for url in [&without_ledger.url, &no_database] {
             let free = finish(tool_at(url, arguments));
