@@ -12,7 +12,11 @@ use testkit::{
     program::Program,
 };
 
-use crate::{fixture::*, login::url_of, same_instant::race};
+use crate::{
+    fixture::*,
+    login::url_of,
+    same_instant::{race, repeat_if_stalled},
+};
 
 /// Offline mode refuses only accounts that are not administrators.
 const CREATE_ACCOUNT: &str = "CREATE USER app; GRANT SELECT ON test.* TO app";
@@ -43,13 +47,15 @@ fn a_run_with_a_timeout_waits_for_a_server_that_an_administrator_took_offline() 
 
 #[test]
 fn without_autocommit_the_loser_of_a_race_for_a_key_sees_that_the_winner_has_started() {
-    let server = start(&["--autocommit=0"]);
-    assert_eq!(finish(tool_at(server.url(), &["init", "--apply"])).status, 0);
-    let line = ["run", "-n", "-E0", "--once-for", "v1", "x", "-c", "echo ready; cat"];
-    let [winner, loser] = race(&server, "test", |url| Program::start(&mut tool_at(url, &line)));
-    winner.network.resume();
-    winner.program.stdout.wait_for("ready");
-    loser.assert_ends(0, "");
+    repeat_if_stalled(|| {
+        let server = start(&["--autocommit=0"]);
+        assert_eq!(finish(tool_at(server.url(), &["init", "--apply"])).status, 0);
+        let line = ["run", "-n", "-E0", "--once-for", "v1", "x", "-c", "echo ready; cat"];
+        let [winner, loser] = race(&server, "test", |url| Program::start(&mut tool_at(url, &line)));
+        winner.network.resume();
+        winner.program.stdout.wait_for("ready");
+        loser.assert_ends(0, "");
+    });
 }
 
 #[test]
