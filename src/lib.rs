@@ -63,22 +63,22 @@
 //! [the guide](docs::jobs) for details.
 //!
 //! ```rust,no_run
-//! use std::{error::Error, time::Duration};
+//! use std::time::Duration;
 //!
-//! use diesel::{prelude::*, r2d2::{ConnectionManager, Pool}};
+//! use diesel::{prelude::*, r2d2::{ConnectionManager, PooledConnection}};
 //! use diesel_named_lock::job::{JobOutcome, SingletonJob};
 //!
-//! pub fn tick(pool: &Pool<ConnectionManager<MysqlConnection>>) -> Result<JobOutcome<usize>, Box<dyn Error>> {
+//! pub fn tick(conn: &mut PooledConnection<ConnectionManager<MysqlConnection>>) -> QueryResult<JobOutcome<usize>> {
 //!     let job = SingletonJob::new("shop:clean-up")?.per_database().once_per(Duration::from_secs(24 * 60 * 60));
-//!     Ok(job.run(&mut pool.get()?, |conn| archive_old_carts(conn))?)
+//!     job.run(conn, |conn| archive_old_carts(conn))
 //! }
 //!
 //! fn archive_old_carts(_: &mut MysqlConnection) -> QueryResult<usize> { todo!() }
 //! ```
 //!
 //! Give the job the pooled connection itself, as in `job.run(&mut pool.get()?, |conn| work(conn))`. Your `work` can
-//! take `&mut MysqlConnection`. But if the job gets that type, it can't see the pool, which then keeps its connection
-//! to a read-only server after a failover.
+//! take `&mut MysqlConnection`. But don't pass that type to `run`, or the pool keeps its connection to a read-only
+//! server after a failover.
 //!
 //! # Where to go next
 //!

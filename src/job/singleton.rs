@@ -26,9 +26,9 @@ use crate::{error::NamedLockError, lock::NamedLock, name::LockName};
 /// ```
 ///
 /// ```no_run
-/// use std::{error::Error, sync::LazyLock, time::Duration};
+/// use std::{sync::LazyLock, time::Duration};
 ///
-/// use diesel::{prelude::*, r2d2::{ConnectionManager, Pool}};
+/// use diesel::{prelude::*, r2d2::{ConnectionManager, PooledConnection}};
 /// use diesel_named_lock::job::{JobOutcome, SingletonJob};
 /// # fn rebuild_report(_: &mut MysqlConnection) -> QueryResult<()> { todo!() }
 ///
@@ -36,8 +36,8 @@ use crate::{error::NamedLockError, lock::NamedLock, name::LockName};
 ///     SingletonJob::new("shop:nightly-report").expect("a valid name").once_per(Duration::from_secs(24 * 3600))
 /// });
 ///
-/// fn nightly(pool: &Pool<ConnectionManager<MysqlConnection>>) -> Result<(), Box<dyn Error>> {
-///     match NIGHTLY.run(&mut pool.get()?, |conn| rebuild_report(conn))? {
+/// fn nightly(conn: &mut PooledConnection<ConnectionManager<MysqlConnection>>) -> QueryResult<()> {
+///     match NIGHTLY.run(conn, |conn| rebuild_report(conn))? {
 ///         JobOutcome::Ran(()) => println!("done"),
 ///         JobOutcome::Busy(_) | JobOutcome::NotDue { .. } => {}
 ///     }

@@ -132,12 +132,12 @@ mod slow {
 #[test]
 fn during_the_switch_to_per_database_a_key_waits_for_the_run_of_another_key_and_then_runs() {
     let database = database();
-    let (mut old_host, mut new_host) = (database.connect(), database.connect());
+    let (mut old_host, mut new_host) = (database.connect(), database.pool_of_one().get().unwrap());
     old_host.run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap();
     let job = SingletonJob::new(&database.name).unwrap().wait_for_lock(NEVER).idle_limit(NEVER);
     let (waiter, key_b) = (id(&mut new_host), job.clone().once_for("b"));
     let outcome = job.once_for("a").run(&mut old_host, |_| {
-        let call = thread::spawn(move || tick_and_wait(new_host, &key_b, NEVER, NEVER, |_| Ok(())));
+        let call = thread::spawn(move || tick_and_wait(&mut new_host, &key_b, NEVER, NEVER, |_| Ok(())));
         wait_until_waiting(waiter);
         QueryResult::Ok(call)
     });
@@ -149,9 +149,10 @@ fn during_the_switch_to_per_database_a_key_waits_for_the_run_of_another_key_and_
 fn during_the_switch_to_per_database_a_frozen_waiter_loses_the_old_lock_after_the_idle_limit() {
     let (name, limit, proxy) = (unique_name("switch"), Duration::from_secs(10), Proxy::to(server()));
     let job = SingletonJob::new(&name).unwrap().once_for("b").wait_for_lock(NEVER).idle_limit(limit);
-    let (mut old_host, mut frozen) = (hold_elsewhere(&name), MysqlConnection::establish(proxy.url()).unwrap());
+    let pool = Pool::builder().max_size(1).build(Manager::new(proxy.url())).unwrap();
+    let (mut old_host, mut frozen) = (hold_elsewhere(&name), pool.get().unwrap());
     let waiter = id(&mut frozen);
-    let call = thread::spawn(move || tick_and_wait(frozen, &job, NEVER, limit, |_| Ok(())));
+    let call = thread::spawn(move || tick_and_wait(&mut frozen, &job, NEVER, limit, |_| Ok(())));
     wait_until_waiting(waiter);
     // To the server, a network partition looks the same as a frozen host.
     proxy.partition();
@@ -227,11 +228,20 @@ fn after_a_failover_a_default_pool_recovers_with_at_most_one_failed_tick_per_con
     proxy.redirect_to(&new);
     connect_to(&old).batch_execute("SET GLOBAL read_only = ON").unwrap();
     assert!((0..=pools[0].max_size()).any(|_| nightly::tick(&mut pools[0].get().unwrap()).is_ok()));
-    assert!((0..=pools[1].max_size()).any(|_| front_page::tick(&pools[1]).is_ok()));
+    assert!((0..=pools[1].max_size()).any(|_| front_page::tick(&mut pools[1].get().unwrap()).is_ok()));
     // The README's job has the same name as the front page's, so make it due again.
     connect_to(&new).batch_execute("DELETE FROM named_lock_ledger").unwrap();
-    assert!((0..=pools[2].max_size()).any(|_| every_few_minutes(&pools[2]).is_ok()));
+    assert!((0..=pools[2].max_size()).any(|_| every_few_minutes(&mut pools[2].get().unwrap()).is_ok()));
     assert_eq!(number(&mut connect_to(&new), "SELECT COUNT(*) AS number FROM clean_ups"), Some(1));
+}
+
+#[test]
+fn the_error_of_the_readmes_job_can_leave_a_thread_and_converts_to_anyhow() {
+    let without_ledger = database();
+    let pool = without_ledger.pool_of_one();
+    let call = thread::spawn(move || anyhow::Ok(every_few_minutes(&mut pool.get()?)?));
+    let error = call.join().unwrap().unwrap_err();
+    assert!(error.to_string().contains("named_lock_ledger"), "{error}");
 }
 
 #[test]

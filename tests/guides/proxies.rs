@@ -31,7 +31,7 @@ fn assert_service_works(proxy: &RealProxy, database: &Database, first_room: i64)
     for _ in 0..2 {
         at_once(connections::<8>(proxy, database), |mut conn| at_start(&mut conn, HOTEL).unwrap());
         let pools = [(); 8].map(|()| Pool::builder().max_size(1).build(Manager::new(url(proxy, database))).unwrap());
-        at_once(pools, |pool| every_few_minutes(&pool).unwrap());
+        at_once(pools, |pool| every_few_minutes(&mut pool.get().unwrap()).unwrap());
         assert_eq!(rows(database, "clean_ups"), 1);
     }
 

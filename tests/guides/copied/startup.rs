@@ -1,6 +1,6 @@
-use std::{error::Error, time::Duration};
+use std::time::Duration;
 
-use diesel::{prelude::*, r2d2::{ConnectionManager, Pool}};
+use diesel::{prelude::*, r2d2::{ConnectionManager, PooledConnection}};
 use diesel_migrations::EmbeddedMigrations;
 use diesel_named_lock::{job::SingletonJob, migration::{self, MigrationError, MigrationExt}};
 
@@ -10,8 +10,9 @@ pub fn at_start(conn: &mut impl MigrationExt, yours: EmbeddedMigrations) -> Resu
     Ok(())
 }
 
-pub fn every_few_minutes(pool: &Pool<ConnectionManager<MysqlConnection>>) -> Result<(), Box<dyn Error>> {
+/// Call it with `&mut pool.get()?`.
+pub fn every_few_minutes(conn: &mut PooledConnection<ConnectionManager<MysqlConnection>>) -> QueryResult<()> {
     let job = SingletonJob::new("shop:clean-up")?.per_database().once_per(Duration::from_secs(24 * 60 * 60));
-    println!("{}", job.run(&mut pool.get()?, |conn| clean_up(conn))?);
+    println!("{}", job.run(conn, |conn| clean_up(conn))?);
     Ok(())
 }
