@@ -34,8 +34,8 @@ pub enum FenceError {
     #[error(
         "no fencing token for named lock `{name}`: the current database has no table `named_lock_fences` that this account \
          may write to: {source}; check the database and the grant `SELECT, INSERT, UPDATE ON named_lock_fences`; on \
-         first use, run `migration::MIGRATIONS` (feature `migrations`); recreating a dropped table repeats old tokens; \
-         see docs/fencing.md#repairing-the-table-of-tokens in diesel-named-lock"
+         first use, run `migration::MIGRATIONS` (feature `migrations`) or the table's `up.sql`; recreating a dropped \
+         table repeats old tokens; see docs/fencing.md#repairing-the-table-of-tokens in diesel-named-lock"
     )]
     #[non_exhaustive]
     NoTable {

@@ -141,7 +141,8 @@ fn advice(step: Step, version: &MigrationVersion<'_>) -> &'static str {
     if step == Step::Run && versions::is_own(version) {
         "keep the tables of diesel-named-lock, which hold its tokens and runs; its current migrations are safe to \
          repeat, so remove the cause (such as a long transaction, a copy of its old SQL, or an upgrade without \
-         `GRANT CREATE, ALTER, SELECT` on these tables) and run the pending migrations on a new connection, never a redo"
+         `GRANT CREATE, ALTER, SELECT` on these tables) and run the pending migrations on a new connection, never a \
+         redo"
     } else {
         "this or an earlier attempt may have partly taken effect, so a retry can damage data; stop all migrating \
          processes, and change nothing until you have read docs/migrations.md#repairing-a-failed-migration in \

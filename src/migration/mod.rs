@@ -89,7 +89,7 @@
 //! # }
 //! ```
 //!
-//! To revert or redo the last migration, you only need your own set, and `diesel migration revert` works as usual. To
+//! To revert or redo the highest version, you only need your own set, and `diesel migration revert` works as usual. To
 //! revert **all** migrations, Diesel must know every migration that was applied. Either copy this crate's SQL into your
 //! own set instead of running this crate's set, or combine both sets into one source:
 //!

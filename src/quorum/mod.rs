@@ -252,11 +252,11 @@ type Turn = line::Turn<LockName, Infallible>;
 ///
 /// # What it does not promise
 ///
-/// * **A section that fails may overlap a section that ends as `Ok`**, because the section that lost the lock keeps
-///   running until it notices the loss. To protect your data, write through the connection that the closure receives,
-///   or use a [fencing token](crate::docs::fencing) from a single table that all nodes share. If all closures run on
-///   the same [`required_home`](QuorumBuilder::required_home), the lock on that node keeps them from overlapping, just
-///   as a single-server lock does.
+/// * **A section that loses its lock may overlap a section that ends as `Ok`**, because it keeps running until it
+///   notices the loss. To protect your data, write through the connection that the closure receives, or use a [fencing
+///   token](crate::docs::fencing) from a single table that all nodes share. If all closures run on the same
+///   [`required_home`](QuorumBuilder::required_home), the lock on that node keeps them from overlapping, just as a
+///   single-server lock does.
 /// * **All programs must use the same nodes.** They must give the same names to the same servers, and connect to each
 ///   server directly. A virtual IP address, a DNS name or a proxy that points to another server after a failover is
 ///   **not safe**. This crate stops using a node whose pool connects to a different server than before, but it can only

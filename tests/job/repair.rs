@@ -56,7 +56,7 @@ fn an_empty_run_does_not_wait_for_the_lock_and_leaves_the_next_period_due() {
     let (database, plain) = (database_with_ledger(), job("waiting").once_per(DAY));
     let job = plain.clone().wait_for_lock(AMPLE_TIME);
     let message = run_unrecorded(&job, &database);
-    assert_guide_says(&message, &["Leave out `wait_for_lock`", "If the lock is busy", "step 2"]);
+    assert_guide_says(&message, &["leave out `wait_for_lock`", "If the lock is busy", "step 2"]);
     let (mut conn, mut other_host) = (database.connect(), database.connect());
     assert_eq!(get_lock(&mut other_host, job.name().as_str(), 60), Some(1));
     set_clock(&mut conn, DAY - MINUTE);

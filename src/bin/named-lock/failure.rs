@@ -47,8 +47,8 @@ impl Failure {
     /// Reports that the table of fencing tokens can't be used for a run of the lock `name`.
     pub fn no_fences(name: &LockName, cause: impl Display) -> Self {
         Self::unavailable(format!(
-            "--fenced for `{name}` needs a table `named_lock_fences` that this account may write to: {cause}; check the \
-             database and the grant `SELECT, INSERT, UPDATE ON named_lock_fences`; on first use, run \
+            "--fenced for `{name}` needs a table `named_lock_fences` that this account may write to: {cause}; check \
+             the database and the grant `SELECT, INSERT, UPDATE ON named_lock_fences`; on first use, run \
              `named-lock init --apply`; recreating a dropped table repeats old tokens; see \
              docs/fencing.md#repairing-the-table-of-tokens in diesel-named-lock"
         ))
