@@ -13,7 +13,7 @@ use super::{
     Driver,
     retry::{Failed, RetryOn, retry},
 };
-use crate::statement::backend::NamedLockBackend;
+use crate::statement::{backend::NamedLockBackend, session::ROLLBACK};
 
 /// A prepared `COMMIT`, which takes one round trip once it is cached. `batch_execute` would take three, because it
 /// enables and disables multi-statement mode.
@@ -52,8 +52,7 @@ pub(crate) async fn commit_with_retry<D: Driver<C>, C>(conn: &mut C) -> Result<(
     retry!(D, conn, RetryOn::UnknownError, commit::<D, C>(conn).await)
 }
 
-/// Rolls back the open transaction, unless it is Diesel's test transaction. The statement is sent as text, because
-/// MySQL can't prepare it.
+/// Rolls back the open transaction, unless it is Diesel's test transaction.
 pub(crate) async fn roll_back<D: Driver<C>, C>(conn: &mut C) -> QueryResult<()> {
-    if D::is_in_test_transaction(conn) { Ok(()) } else { D::batch(conn, "ROLLBACK AND NO CHAIN NO RELEASE").await }
+    if D::is_in_test_transaction(conn) { Ok(()) } else { D::batch(conn, ROLLBACK).await }
 }

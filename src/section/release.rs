@@ -104,6 +104,11 @@ impl LockTracker {
     async fn roll_back_known<D: Driver<C>, C>(&self, conn: &mut C) -> QueryResult<()> {
         loop {
             let depth = D::depth(conn)?;
+            if depth == 0 && !D::is_in_test_transaction(conn) {
+                // With `completion_type = CHAIN`, Diesel's `ROLLBACK` has begun another transaction. End that one too,
+                // or the writes of the connection's next user would stay uncommitted.
+                return roll_back_raw_sql::<D, C>(conn).await;
+            }
             if depth <= self.outer_depth {
                 return Ok(());
             }
@@ -120,6 +125,7 @@ impl LockTracker {
                 // Diesel does not retry a failed `ROLLBACK`, so send the statement directly.
                 roll_back_raw_sql::<D, C>(conn).await.map_err(|_| error)?;
                 D::set_no_transaction(conn);
+                return Ok(());
             }
         }
     }

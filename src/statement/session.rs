@@ -266,8 +266,9 @@ impl Statement for ReleaseAllLocks {
     }
 }
 
-/// The statement that Diesel itself uses to roll back. It is sent as text.
-pub(crate) const ROLLBACK: &str = "ROLLBACK";
+/// Rolls back the open transaction. The options override `completion_type`, which could make a bare `ROLLBACK` begin
+/// another transaction or end the session. MySQL can't prepare this statement, so send it as text.
+pub(crate) const ROLLBACK: &str = "ROLLBACK AND NO CHAIN NO RELEASE";
 
 /// Two statements that store the number of errors and the first error's code in session variables. The count is needed
 /// because the second statement leaves its variable unchanged if the server recorded no error.

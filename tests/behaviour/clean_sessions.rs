@@ -39,13 +39,13 @@ fn warnings_at_check_in(conn: CleanConnection) -> Vec<String> {
     entries.into_iter().filter(|entry| entry.level == Level::Warn).map(|entry| entry.text).collect()
 }
 
-fn table(conn: &mut DbConnection) -> String {
+pub fn table(conn: &mut DbConnection) -> String {
     let table = unique_name("left");
     sql_query(format!("CREATE TABLE {table} (a INT) ENGINE = InnoDB")).execute(conn).unwrap();
     table
 }
 
-fn rows(conn: &mut DbConnection, table: &str) -> Option<i64> {
+pub fn rows(conn: &mut DbConnection, table: &str) -> Option<i64> {
     number(conn, &format!("SELECT COUNT(*) AS number FROM {table}"))
 }
 

@@ -3,6 +3,7 @@
 
 mod clean_sessions;
 mod clean_sessions_interrupted;
+mod completion_type;
 mod connections;
 mod cost;
 mod each_statement;

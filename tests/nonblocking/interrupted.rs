@@ -210,6 +210,29 @@ async fn a_transaction_whose_commit_is_interrupted_is_rolled_back() {
     }
 }
 
+/// The proxy interrupts Diesel's own `COMMIT` or `ROLLBACK`, so the crate rolls back by itself. With these settings, a
+/// bare `ROLLBACK` would end the session or begin another transaction.
+#[tokio::test]
+async fn a_write_after_the_crates_rollback_is_committed_despite_completion_type() {
+    for completion_type in ["RELEASE", "CHAIN"] {
+        for outcome in [Ok(()), Err(diesel::result::Error::NotFound)] {
+            let (interrupted, mut conn) = Interrupted::new(1).await;
+            let table = table(&mut conn).await;
+            let insert = format!("INSERT INTO {table} VALUES (1)");
+            conn.batch_execute(&format!("SET completion_type = '{completion_type}'")).await.unwrap();
+            let failed = interrupted.lock().run_transaction(&mut conn, async |conn| {
+                conn.batch_execute(&insert).await?;
+                interrupted.interrupt("")?;
+                outcome
+            });
+            failed.await.unwrap_err();
+            conn.batch_execute(&insert).await.expect(completion_type);
+            let rows = common::number(&mut common::connect(), &format!("SELECT COUNT(*) AS number FROM {table}"));
+            assert_eq!(rows, Some(1), "{completion_type}");
+        }
+    }
+}
+
 /// The proxy interrupts Diesel's own `COMMIT` or `ROLLBACK`, and then each of this crate's attempts to roll back.
 #[tokio::test]
 async fn a_transaction_that_cannot_be_rolled_back_is_not_committed_by_the_next_begin() {

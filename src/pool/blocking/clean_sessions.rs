@@ -66,7 +66,8 @@ use crate::{
 ///   does not return the connection to the pool either.
 /// * All other session state remains: variables, temporary tables, `LOCK TABLES`, `FLUSH TABLES WITH READ LOCK` and
 ///   backup locks. `autocommit = 0` remains set too, although any transaction that began because of this setting is
-///   rolled back. The [guide on pools](crate::docs::pools) explains how to clear such state.
+///   rolled back. That includes the uncommitted writes of later checkouts, so restore the setting before check-in. The
+///   [guide on pools](crate::docs::pools) explains how to clear such state.
 /// * Diesel's test transactions (`TestCustomizer`) are kept open. A transaction that raw SQL begins inside a test
 ///   transaction is not detected.
 #[derive(Debug, Clone)]
