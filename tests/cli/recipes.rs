@@ -16,10 +16,7 @@ use testkit::{
     program::{Finished, Program},
 };
 
-use crate::{
-    fixture::*,
-    same_instant::{race, repeat_if_stalled},
-};
+use crate::{fixture::*, same_instant::race};
 
 const MANUAL: &str = include_str!("../../docs/cli.md");
 
@@ -201,17 +198,15 @@ fn today_and_tomorrow() -> [String; 2] {
 
 #[test]
 fn with_the_date_as_its_key_the_crontab_line_is_silent_on_a_host_that_calls_in_the_same_instant() {
-    repeat_if_stalled(|| {
-        let mut hosts = BackupHosts::new();
-        hosts.use_date_as_key();
-        let [today, _] = today_and_tomorrow();
-        let [winner, loser] = race(server(), &hosts.database.name, |url| {
-            fs::write(hosts.folder.path().join(".env"), format!("DATABASE_URL={url}\n")).unwrap();
-            hosts.start(&today)
-        });
-        winner.assert_ends(0, "ping\n");
-        loser.assert_ends(0, "");
+    let mut hosts = BackupHosts::new();
+    hosts.use_date_as_key();
+    let [today, _] = today_and_tomorrow();
+    let [winner, loser] = race(server(), &hosts.database.name, |url| {
+        fs::write(hosts.folder.path().join(".env"), format!("DATABASE_URL={url}\n")).unwrap();
+        hosts.start(&today)
     });
+    winner.assert_ends(0, "ping\n");
+    loser.assert_ends(0, "");
 }
 
 #[test]

@@ -1,15 +1,13 @@
 //! Tests `run --once-for` on two hosts that call in the same instant. The *winner* gets the lock. The *loser* finds the
 //! lock held, and reads the ledger before the winner has recorded its start.
 
-use std::{
-    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
-    time::{Duration, Instant},
-};
-
 use test_server::Server;
 use testkit::{common::*, program::Program, proxy::Proxy};
 
 use crate::{fixture::*, run_as_job::Job};
+
+/// Time limits that outlast the winner's pause. The winner finds the lock free, so they don't change what it does.
+pub const WINNERS_LIMITS: &str = "-w 1h --idle-limit 1h";
 
 /// A call that is paused until the test resumes its network.
 pub struct Host {
@@ -43,28 +41,10 @@ pub fn race(server: &Server, database: &str, mut start: impl FnMut(&str) -> Prog
     })
 }
 
-/// Runs a test that calls [`race`], and repeats it at most three times if it fails after a stall.
-///
-/// To a paused call, the server does not respond. A call with `-n` then gives up after a time that no option can raise.
-/// So a failure proves nothing if the machine has stalled for that long. A faster failure is reported at once.
-pub fn repeat_if_stalled(test: impl Fn()) {
-    const SHORTEST_RESPONSE_LIMIT: Duration = Duration::from_secs(10);
-    // Start the server first, so that its startup doesn't count as a stall.
-    server();
-    for _ in 0..3 {
-        let start = Instant::now();
-        let Err(failure) = catch_unwind(AssertUnwindSafe(&test)) else { return };
-        if start.elapsed() < SHORTEST_RESPONSE_LIMIT {
-            resume_unwind(failure);
-        }
-    }
-    test();
-}
-
 /// Races two calls for the key `v1`. The winner's command prints `ready`, and then runs `script`. Only the loser gets
-/// the option `wait`. The winner finds the lock free, so it gets time limits that outlast its pause.
+/// the option `wait`.
 fn race_for_key(job: &Job, wait: &str, options: &str, script: &str) -> [Host; 2] {
-    let mut limits = ["-w 1h --idle-limit 1h", wait].into_iter();
+    let mut limits = [WINNERS_LIMITS, wait].into_iter();
     race(server(), &job.0.name, |url| {
         let limits = limits.next().expect("two hosts");
         job.start("run", &format!("--url '{url}' {limits} {options} --once-for v1 -c 'echo ready; {script}'"))
@@ -74,59 +54,49 @@ fn race_for_key(job: &Job, wait: &str, options: &str, script: &str) -> [Host; 2]
 #[test]
 fn the_loser_exits_with_the_conflict_exit_code_while_the_winner_is_running() {
     for (wait, options) in [("-n", ""), ("-w 0.1", ""), ("-n", "--per-database")] {
-        repeat_if_stalled(|| {
-            let job = Job::new();
-            let [winner, loser] = race_for_key(&job, wait, &format!("{options} -E0 --done-exit-code 9"), "cat");
-            winner.network.resume();
-            winner.program.stdout.wait_for("ready");
-            loser.assert_ends(0, "");
-            winner.assert_ends(0, "ready\n");
-        });
+        let job = Job::new();
+        let [winner, loser] = race_for_key(&job, wait, &format!("{options} -E0 --done-exit-code 9"), "cat");
+        winner.network.resume();
+        winner.program.stdout.wait_for("ready");
+        loser.assert_ends(0, "");
+        winner.assert_ends(0, "ready\n");
     }
 }
 
 #[test]
 fn the_loser_exits_with_the_done_exit_code_if_the_winner_has_succeeded() {
-    repeat_if_stalled(|| {
-        let job = Job::new();
-        let [winner, loser] = race_for_key(&job, "-n", "--done-exit-code 0", "true");
-        winner.assert_ends(0, "ready\n");
-        loser.assert_ends(0, "");
-    });
+    let job = Job::new();
+    let [winner, loser] = race_for_key(&job, "-n", "--done-exit-code 0", "true");
+    winner.assert_ends(0, "ready\n");
+    loser.assert_ends(0, "");
 }
 
 #[test]
 fn an_earlier_failure_in_the_ledger_does_not_end_the_losers_wait() {
-    repeat_if_stalled(|| {
-        let job = Job::new();
-        job.assert_run("--once-for v1 false", 1, "");
-        let [winner, loser] = race_for_key(&job, "-n", "-E0", "true");
-        winner.assert_ends(0, "ready\n");
-        loser.assert_ends(0, "");
-    });
+    let job = Job::new();
+    job.assert_run("--once-for v1 false", 1, "");
+    let [winner, loser] = race_for_key(&job, "-n", "-E0", "true");
+    winner.assert_ends(0, "ready\n");
+    loser.assert_ends(0, "");
 }
 
 #[test]
 fn the_loser_exits_with_75_and_makes_no_attempt_if_the_winner_has_failed() {
-    repeat_if_stalled(|| {
-        let job = Job::new();
-        let [winner, mut loser] = race_for_key(&job, "-n", "-E0", "exit 3");
-        winner.assert_ends(3, "ready\n");
-        loser.network.resume();
-        let ended = loser.program.finish();
-        assert_eq!((ended.status, &*ended.stdout), (75, ""));
-        assert_one_message(&ended.stderr, "has not run for key \"v1\"");
-    });
+    let job = Job::new();
+    let [winner, mut loser] = race_for_key(&job, "-n", "-E0", "exit 3");
+    winner.assert_ends(3, "ready\n");
+    loser.network.resume();
+    let ended = loser.program.finish();
+    assert_eq!((ended.status, &*ended.stdout), (75, ""));
+    assert_one_message(&ended.stderr, "has not run for key \"v1\"");
 }
 
 #[test]
 fn the_loser_exits_with_75_if_its_connection_breaks() {
-    repeat_if_stalled(|| {
-        let job = Job::new();
-        let [_winner, mut loser] = race_for_key(&job, "-n", "-E0", "true");
-        loser.network.reset();
-        let ended = loser.program.finish();
-        assert_eq!(ended.status, 75);
-        assert_one_message(&ended.stderr, "has not run for key \"v1\"");
-    });
+    let job = Job::new();
+    let [_winner, mut loser] = race_for_key(&job, "-n", "-E0", "true");
+    loser.network.reset();
+    let ended = loser.program.finish();
+    assert_eq!(ended.status, 75);
+    assert_one_message(&ended.stderr, "has not run for key \"v1\"");
 }

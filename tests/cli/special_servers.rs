@@ -15,7 +15,7 @@ use testkit::{
 use crate::{
     fixture::*,
     login::url_of,
-    same_instant::{race, repeat_if_stalled},
+    same_instant::{WINNERS_LIMITS, race},
 };
 
 /// Offline mode refuses only accounts that are not administrators.
@@ -47,15 +47,18 @@ fn a_run_with_a_timeout_waits_for_a_server_that_an_administrator_took_offline() 
 
 #[test]
 fn without_autocommit_the_loser_of_a_race_for_a_key_sees_that_the_winner_has_started() {
-    repeat_if_stalled(|| {
-        let server = start(&["--autocommit=0"]);
-        assert_eq!(finish(tool_at(server.url(), &["init", "--apply"])).status, 0);
-        let line = ["run", "-n", "-E0", "--once-for", "v1", "x", "-c", "echo ready; cat"];
-        let [winner, loser] = race(&server, "test", |url| Program::start(&mut tool_at(url, &line)));
-        winner.network.resume();
-        winner.program.stdout.wait_for("ready");
-        loser.assert_ends(0, "");
+    let server = start(&["--autocommit=0"]);
+    assert_eq!(finish(tool_at(server.url(), &["init", "--apply"])).status, 0);
+    let mut limits = [WINNERS_LIMITS, "-n"].into_iter();
+    let [winner, loser] = race(&server, "test", |url| {
+        let limits = limits.next().expect("two hosts");
+        Program::start(&mut shell(&format!(
+            "exec named-lock run --url '{url}' {limits} -E0 --once-for v1 x -c 'echo ready; cat'"
+        )))
     });
+    winner.network.resume();
+    winner.program.stdout.wait_for("ready");
+    loser.assert_ends(0, "");
 }
 
 #[test]
