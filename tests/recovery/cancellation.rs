@@ -135,6 +135,25 @@ async fn the_next_task_inherits_the_wait_of_a_cancelled_one() {
     assert_eq!(second.await.unwrap().get(), waiting);
 }
 
+/// The cancelled task holds its first lock while it waits for the second.
+#[tokio::test]
+async fn a_cancelled_wait_for_two_locks_does_not_block_a_task_that_needs_only_the_first() {
+    let (database, [free, busy], mut observer) = (database(), ["a", "b"].map(unique_name), connect());
+    let (locks, _elsewhere) = (NamedLockPool::new(bb8_of(&database.tcp_url(), 2)), hold_elsewhere(&busy));
+    let request = |lock: NamedLock| {
+        let locks = locks.clone();
+        tokio::spawn(async move { locks.run(&lock.timeout(PATIENCE), async |_| Outcome::Ok(())).await })
+    };
+    let cancelled = request(NamedLock::all_of([&free, &busy]).unwrap());
+    until(PATIENCE, "the first task to wait", || sessions(&mut observer, &database, WAITING) == 1).await;
+    assert!(holder(&free).is_some());
+    let next = request(NamedLock::new(&free).unwrap());
+    until(PATIENCE, "the next task to queue", || locks.total_waiting() == 1).await;
+    cancelled.abort();
+    until(with_margin(2), "the next task to finish", || next.is_finished()).await;
+    next.await.unwrap().unwrap();
+}
+
 /// Sends up to `rate` requests a second for different busy locks, and cancels each after 300 ms. Also sends as many
 /// requests for free locks, which must succeed.
 ///

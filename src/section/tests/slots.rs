@@ -60,6 +60,23 @@ fn for_any_responses_no_slot_leaks_and_ok_implies_a_confirmed_release() {
     assert!(run_each(&CASES, Faults::Anything, |_| 4, assert_slots) > 80_000);
 }
 
+/// A proxy may send the request for a slot to a session that does not hold the turnstile.
+#[test]
+fn a_slot_that_is_granted_to_another_session_returns_broken_and_names_a_proxy_as_the_cause() {
+    let granted = |name: &str, session| Exchange::GetLock(name.to_owned(), Some(acquire::Response::Granted(session)));
+    let grants = [granted("f:permit#1", OWN), granted("f:permit#2", OTHER)];
+    let mut checked = 0;
+    explore(Faults::Anything, 2, |conn| {
+        let (outcome, _) = section(conn, BOTH, &BOTH.names(), &[Work::Nothing]);
+        if grants.iter().all(|grant| conn.exchanges.contains(grant)) {
+            let Outcome::NotRun(NamedLockError::Broken { source, .. }) = &outcome else { panic!("{outcome:?}") };
+            assert!(conn.is_broken && source.to_string().contains("proxy"), "{source}\n{:?}", conn.exchanges);
+            checked += 1;
+        }
+    });
+    assert!(checked > 0);
+}
+
 /// A section that does not wait tries a busy turnstile several times. The first response shows that the session held
 /// none of the locks, so an interruption of a later attempt is no reason to kill the session.
 #[test]
