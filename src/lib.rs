@@ -59,8 +59,9 @@
 //! # A job
 //!
 //! A job can run a closure once per period, on only one of your machines. Call the function `tick` below every few
-//! minutes on every machine. Each day, one machine runs the closure, and a failed run is retried. See
-//! [the guide](docs::jobs) for details.
+//! minutes on every machine. Each day, one machine runs the closure, and a failed run is retried. If `tick` or the
+//! checkout of its connection fails, log the error and keep calling, as [the complete
+//! service](docs::migrations#a-complete-service) does. See [the guide](docs::jobs) for details.
 //!
 //! ```rust,no_run
 //! use std::time::Duration;
@@ -76,7 +77,7 @@
 //! fn archive_old_carts(_: &mut MysqlConnection) -> QueryResult<usize> { todo!() }
 //! ```
 //!
-//! Give the job the pooled connection itself, as in `job.run(&mut pool.get()?, |conn| work(conn))`. Your `work` can
+//! Give the job the pooled connection itself, as in `job.run(&mut pooled_conn, |conn| work(conn))`. Your `work` can
 //! take `&mut MysqlConnection`. But don't pass that type to `run`, or the pool keeps its connection to a read-only
 //! server after a failover.
 //!

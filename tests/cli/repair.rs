@@ -53,7 +53,11 @@ fn running_true_records_a_success_that_was_not_recorded() {
         assert_eq!(get_lock(&mut conn, &job.0.name, 60), Some(1));
         assert_one_message(&job.assert_run(&record, 75, ""), "held by");
         release_lock(&mut conn, &job.0.name);
+        assert_guide_says(&ended.stderr, &["`named-lock jobs NAME`, shows the run as succeeded"]);
+        let is_recorded = || job.start("jobs", "").finish().stdout.contains("succeeded");
+        assert!(!is_recorded());
         job.assert_run(&record, 0, "");
+        assert!(is_recorded());
         job.assert_run(&format!("{options} --done-exit-code 9 echo ran"), 9, "");
     }
 }

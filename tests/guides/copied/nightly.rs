@@ -5,7 +5,7 @@ use diesel_named_lock::{NamedLockConnection, job::SingletonJob};
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// Call it as `tick(&mut pool.get()?)`.
+/// If `pool.get()` or this function fails, log the error and keep calling.
 pub fn tick(conn: &mut (impl NamedLockConnection + Send)) -> anyhow::Result<()> {
     let job = SingletonJob::new("shop:nightly-report")?
         .per_database() // staging on the same server has another lock
