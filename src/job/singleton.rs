@@ -213,6 +213,9 @@ impl SingletonJob {
     /// Limits the job to one successful run in each `interval`, measured from the start of that run to the start of the
     /// next. The limit applies to all [keys](Self::once_for) of the job together.
     ///
+    /// A run's start time is taken before any wait for the ledger. So if that table is locked for a while, as during a
+    /// backup, two closures can start less than `interval` apart.
+    ///
     /// **By default, a failed or abandoned run is retried at the next call.** To limit retries, add
     /// [`retry_backoff`](Self::retry_backoff) or [`max_attempts`](Self::max_attempts). A late run delays all later
     /// ones. For "once a day", use [`once_per`](Self::once_per).

@@ -73,8 +73,8 @@
 //!
 //! Your migrations and this crate's [`MIGRATIONS`] are both recorded in Diesel's table `__diesel_schema_migrations`.
 //! Diesel identifies each migration by a version string. The version strings of this crate's migrations end in
-//! `namedlock`, so they never collide with one that is a date. They also sort before every date, so the highest version
-//! is always one of yours. Run one set after the other, in any order, on the same connection:
+//! `namedlock`, so they never collide with one that is a date. They also sort before every date, so if your versions
+//! are dates, the highest version is one of yours. Run one set after the other, in any order, on the same connection:
 //!
 //! ```no_run
 //! # use std::time::Duration;
@@ -89,9 +89,12 @@
 //! # }
 //! ```
 //!
-//! To revert or redo the highest version, you only need your own set, and `diesel migration revert` works as usual. To
-//! revert **all** migrations, Diesel must know every migration that was applied. Either copy this crate's SQL into your
-//! own set instead of running this crate's set, or combine both sets into one source:
+//! If the highest version is yours, you only need your own set to revert or redo it, and `diesel migration revert`
+//! works as usual. With versions such as `00000000000001` to `00000000000004`, the highest version is this crate's. A
+//! revert with only your set then fails.
+//!
+//! To revert **all** migrations, Diesel must know every migration that was applied. Either copy this crate's SQL into
+//! your own set instead of running this crate's set, or combine both sets into one source:
 //!
 //! ```
 //! # use diesel_migrations::{EmbeddedMigrations, embed_migrations};

@@ -393,6 +393,8 @@ impl<M: ManageConnection> NamedLockPoolBuilder<M> {
     /// * If a closure replaces its connection with another one, the resulting error is reported to a later section.
     /// * If a closure releases the lock with raw SQL, and a later closure in the same series of hand-offs acquires it
     ///   again with raw SQL, the gap goes unnoticed.
+    /// * r2d2's event handler may see more check-ins than checkouts. A section gets the idle connection for its own
+    ///   query from `Pool::try_get`, which reports no checkout.
     ///
     /// The first hand-off after the server grants the lock still waits for its own confirmation. So does every hand-off
     /// by a guard, by [`section`](NamedLockPool::section), or by a section whose closure returned `Err`.
