@@ -6,7 +6,7 @@ use super::queries::{is_in_transaction, roll_back_raw_sql};
 use crate::{
     driver::{Driver, retry::query_with_retry},
     session::ConnectionId,
-    statement::session::{Leftovers, ReleaseAllLocks},
+    statement::session::{Autocommit, Leftovers, ReleaseAllLocks},
 };
 
 /// The leftovers that [`clean_session`] found and removed.
@@ -16,6 +16,8 @@ pub(crate) struct Cleaned {
     pub(crate) locks: u64,
     /// Whether a transaction was rolled back.
     pub(crate) transaction: bool,
+    /// The autocommit settings, which the cleanup does not change.
+    pub(crate) autocommit: Autocommit,
 }
 
 /// Releases every named lock of the session, and rolls back any open transaction unless `keeps_open` is set.
@@ -27,10 +29,11 @@ pub(crate) struct Cleaned {
 ///
 /// Returns an error if the server did not confirm the clean-up. The session may then still have locks or a transaction.
 pub(crate) async fn clean_session<D: Driver<C>, C>(conn: &mut C, keeps_open: bool) -> QueryResult<Cleaned> {
-    let Leftovers { session, locks, in_transaction } = query_with_retry::<D, C, _>(conn, &ReleaseAllLocks).await?;
+    let Leftovers { session, locks, in_transaction, autocommit } =
+        query_with_retry::<D, C, _>(conn, &ReleaseAllLocks).await?;
     let transaction = !keeps_open && is_in_transaction::<D, C>(conn, in_transaction).await?;
     if transaction {
         roll_back_raw_sql::<D, C>(conn).await?;
     }
-    Ok(Cleaned { session, locks, transaction })
+    Ok(Cleaned { session, locks, transaction, autocommit })
 }

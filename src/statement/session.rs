@@ -210,6 +210,44 @@ impl Statement for ReadTimeouts {
     }
 }
 
+/// Queries whether the session has autocommit on.
+///
+/// The statement is not cached, so it leaves nothing in the session, and its failure does not affect Diesel's cache.
+pub(crate) struct ReadAutocommit;
+
+impl<DB: NamedLockBackend> QueryFragment<DB> for ReadAutocommit {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
+        out.push_sql("@@autocommit");
+        Ok(())
+    }
+}
+
+impl Query for ReadAutocommit {
+    type SqlType = BigInt;
+}
+
+no_static_query_id!(ReadAutocommit);
+
+impl Statement for ReadAutocommit {
+    type Row = i64;
+    type Response = bool;
+
+    fn is_cached(&self) -> bool {
+        false
+    }
+
+    fn read(&self, autocommit: i64) -> bool {
+        autocommit != 0
+    }
+}
+
+/// Whether autocommit is on in a session, and in the server's default for new sessions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Autocommit {
+    pub(crate) session: bool,
+    pub(crate) global: bool,
+}
+
 /// The response to [`ReleaseAllLocks`], which describes what was left in the session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Leftovers {
@@ -218,9 +256,10 @@ pub(crate) struct Leftovers {
     pub(crate) locks: u64,
     /// Whether the session is inside a transaction. This is `None` on MySQL, which has no `@@in_transaction` variable.
     pub(crate) in_transaction: Option<bool>,
+    pub(crate) autocommit: Autocommit,
 }
 
-/// Releases every named lock of the session.
+/// Releases every named lock of the session, and reads the other [`Leftovers`].
 ///
 /// The last column is always 0 on MySQL. On MariaDB, it is 1 outside a transaction and 2 inside one.
 pub(crate) struct ReleaseAllLocks;
@@ -238,7 +277,8 @@ pub(crate) const IN_TRANSACTION: i32 = 1568;
 
 impl<DB: NamedLockBackend> QueryFragment<DB> for ReleaseAllLocks {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
-        out.push_sql("CONNECTION_ID(), RELEASE_ALL_LOCKS(), 0 /*M! + 1 + @@in_transaction */");
+        out.push_sql("CONNECTION_ID(), RELEASE_ALL_LOCKS(), @@autocommit, @@global.autocommit, ");
+        out.push_sql("0 /*M! + 1 + @@in_transaction */");
         Ok(())
     }
 }
@@ -251,18 +291,19 @@ impl<DB: NamedLockBackend> QueryFragment<DB> for FailInTransaction {
 }
 
 impl Query for ReleaseAllLocks {
-    type SqlType = (Unsigned<BigInt>, Unsigned<BigInt>, BigInt);
+    type SqlType = (Unsigned<BigInt>, Unsigned<BigInt>, BigInt, BigInt, BigInt);
 }
 
 cached!(ReleaseAllLocks => ReleaseAllLocks, FailInTransaction => FailInTransaction);
 
 impl Statement for ReleaseAllLocks {
-    type Row = (u64, u64, i64);
+    type Row = (u64, u64, i64, i64, i64);
     type Response = Leftovers;
 
-    fn read(&self, (session, locks, state): Self::Row) -> Leftovers {
+    fn read(&self, (session, locks, autocommit, global_autocommit, state): Self::Row) -> Leftovers {
         let in_transaction = (state != 0).then_some(state == 2);
-        Leftovers { session: ConnectionId::from_column(session), locks, in_transaction }
+        let autocommit = Autocommit { session: autocommit != 0, global: global_autocommit != 0 };
+        Leftovers { session: ConnectionId::from_column(session), locks, in_transaction, autocommit }
     }
 }
 

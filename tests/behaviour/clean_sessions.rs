@@ -34,7 +34,7 @@ fn clean_pool_of<M: ManageConnection>(manager: M) -> Pool<M> {
 }
 
 /// Returns `conn` to its pool, and collects the warnings that the check-in logs.
-fn warnings_at_check_in(conn: CleanConnection) -> Vec<String> {
+pub fn warnings_at_check_in(conn: CleanConnection) -> Vec<String> {
     let entries = logged(|| drop(conn));
     entries.into_iter().filter(|entry| entry.level == Level::Warn).map(|entry| entry.text).collect()
 }
@@ -94,7 +94,7 @@ fn check_in_releases_several_locks_including_one_acquired_twice() {
 fn a_transaction_begun_by_raw_sql_is_rolled_back_and_logged() {
     let pool = clean_pool();
     let table = table(&mut connect());
-    for begin in ["BEGIN", "START TRANSACTION READ WRITE", "SET autocommit = 0"] {
+    for (begin, is_kept) in [("BEGIN", true), ("START TRANSACTION READ WRITE", true), ("SET autocommit = 0", false)] {
         let mut conn = pool.get().unwrap();
         let own_id = id(&mut conn);
         conn.batch_execute(begin).unwrap();
@@ -103,8 +103,8 @@ fn a_transaction_begun_by_raw_sql_is_rolled_back_and_logged() {
         assert!(warnings[0].ends_with("left 0 named lock(s), 1 transaction(s)"), "{begin}: {warnings:?}");
         assert_eq!(rows(&mut connect(), &table), Some(0), "{begin}");
         let mut conn = pool.get().unwrap();
-        assert_eq!(rows(&mut conn, &table), Some(0), "{begin}: the same session sees it no more either");
-        assert_eq!(id(&mut conn), own_id, "the connection is kept");
+        assert_eq!(rows(&mut conn, &table), Some(0), "{begin}: the pool's next user does not see it either");
+        assert_eq!(id(&mut conn) == own_id, is_kept, "{begin}");
     }
 }
 

@@ -2,6 +2,7 @@
 //! `TEST_SERVER=mysql`, or set `DATABASE_URL` to use a running one.
 
 mod clean_sessions;
+mod clean_sessions_autocommit;
 mod clean_sessions_interrupted;
 mod completion_type;
 mod connections;

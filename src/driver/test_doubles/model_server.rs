@@ -13,7 +13,7 @@ use crate::{
         acquire::{self, GetLock, GetLockOnMysql, GetLockOrTryOnce},
         holder::{DescribeSession, LockOwnership, Process, WhoAmI, WhoHolds, WhoHoldsAtAcquire},
         release::{self, ReleaseLock},
-        session::{ErrorNumber, Leftovers, Ping, ReadTimeouts, ReleaseAllLocks, Timeouts},
+        session::{Autocommit, ErrorNumber, Leftovers, Ping, ReadTimeouts, ReleaseAllLocks, Timeouts},
         several::{GetLocks, ReleaseLocks},
     },
 };
@@ -128,6 +128,8 @@ scripted! {
 
 impl<const CHECKS_INNODB: bool> Scripted for crate::statement::session::IsReadOnly<CHECKS_INNODB> {}
 
+impl Scripted for crate::statement::session::ReadAutocommit {}
+
 impl Scripted for crate::statement::holder::HeldOn<'_> {}
 
 const RELEASE: [release::Response; 4] = [
@@ -192,5 +194,6 @@ fn ownerships() -> Vec<LockOwnership> {
 fn release_all(server: &mut Server) -> Leftovers {
     let before = server.holders.len();
     server.holders.retain(|_, (holder, _)| *holder != OWN);
-    Leftovers { session: OWN, locks: (before - server.holders.len()) as u64, in_transaction: Some(false) }
+    let autocommit = Autocommit { session: true, global: true };
+    Leftovers { session: OWN, locks: (before - server.holders.len()) as u64, in_transaction: Some(false), autocommit }
 }

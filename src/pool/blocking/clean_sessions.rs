@@ -1,6 +1,9 @@
 //! An r2d2 manager that cleans up the locks and transactions that raw SQL has left in pooled connections.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::OnceLock,
+};
 
 use diesel::r2d2::ManageConnection;
 use log::warn;
@@ -9,12 +12,15 @@ use crate::{
     driver::{
         blocking::{Blocking, ready},
         connection::AnyConnection,
-        proxysql, status,
+        proxysql,
+        retry::query_with_retry,
+        status,
     },
     section::{
         clean::{Cleaned, clean_session},
         log_line::TARGET,
     },
+    statement::session::ReadAutocommit,
 };
 
 /// An r2d2 manager that cleans each connection when it returns to the pool. The manager releases leftover named locks,
@@ -50,12 +56,25 @@ use crate::{
 /// # }
 /// ```
 ///
+/// # Autocommit
+///
+/// Raw SQL, such as a seed file or a dump, may leave `autocommit = 0` set. Later writes outside a transaction would
+/// then stay uncommitted, and be rolled back at check-in. So if a connection returns with autocommit off, the manager
+/// cleans it, logs a warning, and has the pool close it. To keep the connection, end your transaction and restore the
+/// setting before check-in.
+///
+/// The connection is also kept if the pool hands out its connections [with autocommit
+/// off](crate::docs::servers_and_proxies#server-settings). The manager reads the pool's setting once, when r2d2 first
+/// tests a connection at checkout, so build a new pool if you change that setting. With `test_on_check_out(false)`, or
+/// if the read fails, the manager uses the server's global setting instead. So keep the checkout test on if a
+/// customizer or `init_connect` sets autocommit.
+///
 /// # What it costs
 ///
 /// Each check-in costs one round trip on MariaDB. It costs two on MySQL, which has no variable that shows whether a
 /// transaction is open. The thread that drops the connection waits for these round trips. The round trips are skipped
 /// if Diesel reports the connection as broken or the thread is panicking, because the pool then closes the connection
-/// anyway. Each new connection costs three more round trips.
+/// anyway. Each new connection costs three more round trips, and the pool's first checkout test costs two more.
 ///
 /// # What it does not promise
 ///
@@ -65,20 +84,22 @@ use crate::{
 ///   `mem::forget`, or if the thread that uses it hangs. A hand-off within a [`NamedLockPool`](super::NamedLockPool)
 ///   does not return the connection to the pool either.
 /// * All other session state remains: variables, temporary tables, `LOCK TABLES`, `FLUSH TABLES WITH READ LOCK` and
-///   backup locks. `autocommit = 0` remains set too, although any transaction that began because of this setting is
-///   rolled back. That includes the uncommitted writes of later checkouts, so restore the setting before check-in. The
-///   [guide on pools](crate::docs::pools) explains how to clear such state.
-/// * Diesel's test transactions (`TestCustomizer`) are kept open. A transaction that raw SQL begins inside a test
-///   transaction is not detected.
+///   backup locks. The [guide on pools](crate::docs::pools) explains how to clear such state.
+/// * The manager does not make [`completion_type = CHAIN`](crate::docs::servers_and_proxies#server-settings) safe.
+/// * Diesel's test transactions (`TestCustomizer`) are kept open, even with autocommit off. A transaction that raw SQL
+///   begins inside a test transaction is not detected.
 #[derive(Debug, Clone)]
 pub struct CleanSessions<M> {
     manager: M,
+    /// Whether the pool hands out its connections with autocommit on. The first checkout test sets this, to `None` if
+    /// the query fails.
+    pool_autocommit: OnceLock<Option<bool>>,
 }
 
 impl<M> CleanSessions<M> {
     /// Wraps `manager`, to clean each connection that returns to the pool.
     pub fn new(manager: M) -> Self {
-        Self { manager }
+        Self { manager, pool_autocommit: OnceLock::new() }
     }
 }
 
@@ -98,38 +119,69 @@ where
     }
 
     fn is_valid(&self, conn: &mut Self::Connection) -> Result<(), Self::Error> {
-        self.manager.is_valid(conn)
+        self.manager.is_valid(conn)?;
+        // r2d2 runs the first test after the customizer and before any user, so the session has the pool's own setting.
+        // A later test could see a leaked setting, which is why a failure is stored too. Don't use `get_or_init`,
+        // because a query that hangs would then block the checkouts of all other connections.
+        if self.pool_autocommit.get().is_none() {
+            let _ = self.pool_autocommit.set(read_autocommit(conn));
+        }
+        Ok(())
     }
 
     /// Cleans the session, and returns whether the pool must close the connection. r2d2 calls this method at check-in.
     fn has_broken(&self, conn: &mut Self::Connection) -> bool {
-        // The cleanup runs the application's `Instrumentation`, which may panic. Catch the panic, because the pool
-        // would otherwise lose this connection's place, and permanently have one connection fewer.
-        self.manager.has_broken(conn) || !matches!(catch_unwind(AssertUnwindSafe(|| try_clean(conn))), Ok(true))
+        let pool_autocommit = self.pool_autocommit.get().copied().flatten();
+        self.manager.has_broken(conn) || catch_hook_panic(|| try_clean(conn, pool_autocommit)) != Some(true)
     }
 }
 
+/// Calls `send`, and returns `None` if it panics.
+///
+/// Each statement runs the application's `Instrumentation`, which may panic. If that panic reached r2d2, the pool would
+/// lose the connection's place, and permanently have one connection fewer.
+fn catch_hook_panic<T>(send: impl FnOnce() -> T) -> Option<T> {
+    catch_unwind(AssertUnwindSafe(send)).ok()
+}
+
+/// Returns whether the session has autocommit on, or `None` if the query fails.
+fn read_autocommit<C: AnyConnection>(conn: &mut C) -> Option<bool> {
+    catch_hook_panic(|| ready(query_with_retry::<Blocking, C, _>(conn, &ReadAutocommit)))?.ok()
+}
+
 /// Releases the session's locks and rolls back its transaction. Returns whether the connection can be reused.
-fn try_clean<C: AnyConnection>(conn: &mut C) -> bool {
+fn try_clean<C: AnyConnection>(conn: &mut C, pool_autocommit: Option<bool>) -> bool {
     if !matches!(status::depth(conn), Ok(0)) {
         // Diesel believes that a transaction is open, or can't tell. Discard the connection. If we rolled back with raw
         // SQL instead, Diesel would continue with a transaction that no longer exists.
         return false;
     }
     let keep_transaction = status::is_in_test_transaction(conn);
-    match ready(clean_session::<Blocking, C>(conn, keep_transaction)) {
-        Ok(Cleaned { locks: 0, transaction: false, .. }) => true,
-        Ok(Cleaned { session, locks, transaction }) => {
-            let (connection, transactions) = (session.get(), u8::from(transaction));
-            warn!(
-                target: TARGET, connection, locks, transactions;
-                "cleaned pooled connection {connection}, in which raw SQL had left {locks} named lock(s), {transactions} transaction(s)"
-            );
-            true
-        }
+    let cleaned = ready(clean_session::<Blocking, C>(conn, keep_transaction));
+    let Cleaned { session, locks, transaction, autocommit } = match cleaned {
+        Ok(cleaned) => cleaned,
         Err(error) => {
             warn!(target: TARGET, "the pool closes a connection whose session could not be cleaned: {error}");
-            false
+            return false;
         }
+    };
+    let (connection, transactions) = (session.get(), u8::from(transaction));
+    if locks > 0 || transaction {
+        warn!(
+            target: TARGET, connection, locks, transactions;
+            "cleaned pooled connection {connection}, in which raw SQL had left {locks} named lock(s), {transactions} transaction(s)"
+        );
     }
+    // Close the connection instead of switching autocommit on. If we are wrong about the pool's setting, switching it
+    // on could commit half of a later user's transaction.
+    if !autocommit.session && pool_autocommit.unwrap_or(autocommit.global) && !keep_transaction {
+        warn!(
+            target: TARGET, connection;
+            "the pool closes connection {connection}, which came back with autocommit off and could lose later writes; \
+             if the whole pool has autocommit off on purpose, build it again with `test_on_check_out(true)`; \
+             otherwise end your transaction and run `SET autocommit = 1` before check-in"
+        );
+        return false;
+    }
+    true
 }
