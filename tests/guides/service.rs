@@ -1,6 +1,7 @@
 //! Tests the job of "A complete service" in docs/migrations.md.
 
 use std::{
+    panic::{AssertUnwindSafe, catch_unwind},
     sync::mpsc,
     thread::{self, JoinHandle},
 };
@@ -109,6 +110,23 @@ fn the_job_is_retried_on_the_same_pool_after_a_failed_query() {
         assert!(failed.unwrap_err().to_string().contains("out of range"));
         assert_eq!(tick(&pool, |conn| succeeding_query(conn).map(|_| 1)).unwrap(), JobOutcome::Ran(1));
     });
+}
+
+#[test]
+fn a_timer_thread_that_catches_a_panic_of_the_work_retries_the_job() {
+    let database = shop();
+    let pool = Pool::new(Manager::new(&database.url)).unwrap();
+    let attempts: [fn(); 2] = [|| panic_on_purpose(), || ()];
+    let timer = thread::spawn(move || {
+        attempts.map(|after_insert| {
+            let copy = |conn: &mut MysqlConnection| {
+                sql_query("INSERT INTO copies SELECT * FROM orders").execute(conn).inspect(|_| after_insert())
+            };
+            catch_unwind(AssertUnwindSafe(|| tick(&pool, |conn| conn.transaction(copy)))).ok().map(Result::unwrap)
+        })
+    });
+    assert_eq!(timer.join().unwrap(), [None, Some(JobOutcome::Ran(1))]);
+    assert_eq!(number(&mut database.connect(), "SELECT COUNT(*) AS number FROM copies"), Some(1));
 }
 
 #[test]
