@@ -126,9 +126,13 @@ pub enum JobError {
     /// ledger. If the write was lost, the ledger shows the run as abandoned, and by default the job is immediately due
     /// again. Call [`status`](super::SingletonJob::status) to find out whether the end was recorded.
     ///
-    /// To keep the job from running again, [record the success by hand](crate::docs::jobs#recording-a-success-by-hand).
+    /// With autocommit off, the closure's uncommitted writes may have been rolled back, because they are committed
+    /// together with the end of the run.
     ///
-    /// This error occurs if the connection breaks. It also occurs if the closure leaves the session in one of these
+    /// If the work is complete, you can keep the job from running again: [record the success by
+    /// hand](crate::docs::jobs#recording-a-success-by-hand).
+    ///
+    /// This error can occur if the connection breaks. It also occurs if the closure leaves the session in one of these
     /// states, in which the end of the run can't be recorded:
     ///
     /// * `LOCK TABLES` is still in effect.

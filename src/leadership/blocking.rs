@@ -361,7 +361,9 @@ impl<C: AnyConnection> Leadership<C> {
     /// Returns the number of this leadership, which is larger than the number of every earlier leadership. The number
     /// is a fencing token, which [`fence::check`](crate::fence::check) rejects once another leader has been elected.
     ///
-    /// Returns `None` if the leader's database has no table for fencing tokens. See [`fence`](crate::fence).
+    /// Returns `None` if the leader's database has no table for [fencing tokens](crate::fence). Also returns `None` if
+    /// the account lacks a [grant](crate::docs::sql_and_grants#grants) on that table, in which case the previous
+    /// leader's token stays valid.
     #[cfg(feature = "fence")]
     #[must_use]
     pub fn term(&self) -> Option<FencingToken> {

@@ -302,7 +302,9 @@ impl<C: AnyOwnedConnection> Leadership<C> {
     /// is a fencing token, which [`fence::check`](crate::nonblocking::fence::check) rejects once another leader has
     /// been elected.
     ///
-    /// Returns `None` if the leader's database has no table for fencing tokens. See [`fence`](crate::fence).
+    /// Returns `None` if the leader's database has no table for [fencing tokens](crate::fence). Also returns `None` if
+    /// the account lacks a [grant](crate::docs::sql_and_grants#grants) on that table, in which case the previous
+    /// leader's token stays valid.
     #[cfg(feature = "fence")]
     #[must_use]
     pub fn term(&self) -> Option<FencingToken> {

@@ -38,6 +38,18 @@ fn a_leader_without_the_table_has_no_term() {
     leader.resign().unwrap();
 }
 
+#[test]
+fn a_leader_without_a_grant_has_no_term_and_leaves_the_old_term_valid() {
+    let (database, name) = (database(), unique_name("no_grant"));
+    let mut writer = database.connect();
+    writer.batch_execute(UP).unwrap();
+    let old = candidate_at(&database.url, &name).campaign(AMPLE_TIME).unwrap().term().unwrap();
+    let url = database.url_with_grants(&["SELECT ON named_lock_fences"]);
+    let leader = candidate_at(&url, &name).campaign(AMPLE_TIME).unwrap();
+    assert_eq!(leader.term(), None);
+    writer.transaction(|conn| fence::check(conn, &*name, old)).unwrap();
+}
+
 /// A transaction that has checked the previous term locks the token's row, so the next term can't be issued until that
 /// transaction ends.
 #[test]

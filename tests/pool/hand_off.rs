@@ -187,14 +187,19 @@ fn a_session_killed_after_a_hand_off_fails_only_its_current_section() {
     assert_free(name.as_str());
 }
 
+/// Creates `table`, and returns a pool with `CleanSessions` that hands off its locks whenever it can.
+fn clean_pool_with_table(table: &str) -> NamedLockPool<CleanSessions<Manager>> {
+    connect().batch_execute(&format!("CREATE TABLE {table} (a INT) ENGINE = InnoDB")).unwrap();
+    let manager = CleanSessions::new(Manager::new(server().url()));
+    let pool = Pool::builder().max_size(2).connection_timeout(AMPLE_TIME).build(manager).unwrap();
+    NamedLockPool::builder(pool).max_hand_offs(1000).max_hand_off_time(AMPLE_TIME * 10).build()
+}
+
 /// On MySQL, the query that confirms a hand-off can't detect an open transaction. On MariaDB, it can.
 #[test]
 fn a_transaction_begun_by_raw_sql_is_handed_off_only_on_mysql() {
     let (name, table) = (lock_name("raw"), unique_name("raw"));
-    connect().batch_execute(&format!("CREATE TABLE {table} (a INT) ENGINE = InnoDB")).unwrap();
-    let manager = CleanSessions::new(Manager::new(server().url()));
-    let pool = Pool::builder().max_size(2).connection_timeout(AMPLE_TIME).build(manager).unwrap();
-    let locks = NamedLockPool::builder(pool).max_hand_offs(1000).max_hand_off_time(AMPLE_TIME * 10).build();
+    let locks = clean_pool_with_table(&table);
     let rows = format!("SELECT COUNT(*) AS number FROM {table}");
     let seen = thread::scope(|scope| {
         let next = locks.with_named_lock(&name, AMPLE_TIME, |conn| {
@@ -210,6 +215,25 @@ fn a_transaction_begun_by_raw_sql_is_handed_off_only_on_mysql() {
     assert_eq!(seen, Some(i64::from(is_mysql())), "rows of the transaction before");
     assert_free(name.as_str());
     assert_eq!(number(&mut connect(), &rows), Some(0), "rolled back when the connection came back");
+}
+
+#[test]
+fn clean_sessions_rolls_back_the_plain_write_of_a_section_that_inherits_a_leak() {
+    for (leak, is_inherited) in [("BEGIN", is_mysql()), ("SET autocommit = 0", true)] {
+        let (name, table) = (lock_name("leak"), unique_name("leak"));
+        let locks = clean_pool_with_table(&table);
+        let insert = sql_query(format!("INSERT INTO {table} VALUES (1)"));
+        thread::scope(|scope| {
+            let first = locks.with_named_lock(&name, AMPLE_TIME, |conn| {
+                scope.spawn(|| locks.with_named_lock(&name, AMPLE_TIME, |conn| insert.execute(conn)).unwrap());
+                wait_until("the next thread to be in line", || locks.waiting(&name) == 1);
+                conn.batch_execute(leak)
+            });
+            first.unwrap();
+        });
+        let rows = number(&mut connect(), &format!("SELECT COUNT(*) AS number FROM {table}"));
+        assert_eq!(rows, Some(i64::from(!is_inherited)), "{leak}");
+    }
 }
 
 /// A hand-off must not involve several locks, a re-entrant lock or a shared lock. Otherwise the next section could lack

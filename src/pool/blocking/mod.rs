@@ -105,10 +105,13 @@ use crate::{
 ///   [`Broken`](NamedLockError::Broken).
 /// * On MySQL, if a closure begins a transaction with raw SQL and leaves it open, the transaction is handed off
 ///   together with the lock. This happens even if the pool's manager is [`CleanSessions`]. The next section then reads
-///   uncommitted data, and its own `BEGIN` commits that data. Checking for an open transaction on MySQL would cost one
-///   more statement per hand-off. On MariaDB without group confirmation, the pool detects the open transaction, and
+///   uncommitted data, and its own `BEGIN` commits that data. If that section writes without its own transaction,
+///   [`CleanSessions`] rolls back those writes too at check-in. Checking for an open transaction on MySQL would cost
+///   one more statement per hand-off. On MariaDB without group confirmation, the pool detects the open transaction, and
 ///   releases the lock instead of handing it off. But the transaction stays open for the connection's next user, unless
 ///   the pool's manager is [`CleanSessions`].
+/// * On both servers, a leaked `SET autocommit = 0` can be handed off too, so restore that setting before your closure
+///   returns. Otherwise [`CleanSessions`] rolls back what the next section writes without its own transaction.
 /// * A section with several locks ([`NamedLock::all_of`]) queues for each of those locks, but neither gives nor
 ///   receives hand-offs. A section with an [idle limit](NamedLock::idle_limit) or a [`reentrant`](NamedLock::reentrant)
 ///   lock does not give or receive hand-offs either.

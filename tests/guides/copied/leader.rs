@@ -4,7 +4,7 @@ pub fn schedule(url: String) -> Result<(), Box<dyn std::error::Error>> {
     let writes = NamedLock::new("shop:scheduler:writes")?.idle_limit(MINUTE).timeout(2 * MINUTE);
     loop {
         let led = election.lead(Duration::MAX, |leadership| {
-            let term = leadership.term().ok_or("no table for terms")?;
+            let term = leadership.term().ok_or("no table or grant for terms")?;
             let mut conn = connect()?;
             while !leadership.stepped_down(Duration::from_secs(1)) {
                 writes.run_transaction(&mut conn, |conn| {
