@@ -31,6 +31,9 @@ type CleanPool = Pool<CleanSessions<Manager>>;
 /// Matches only the query with which the manager learns the pool's setting.
 const READ_SETTING: &str = "SELECT @@autocommit";
 
+/// The place to which the warning about a closed connection refers.
+const ADVICE: &str = "\"Autocommit\" in the API documentation of `CleanSessions`";
+
 #[derive(Debug)]
 struct OnAcquire(fn(&mut DbConnection) -> QueryResult<()>);
 
@@ -162,7 +165,7 @@ fn a_leaking_session_is_cleaned_before_it_is_closed_and_both_steps_are_logged() 
 
         let [cleaned, closed] = warnings.as_slice() else { panic!("{warnings:?}") };
         assert!(cleaned.ends_with("left 1 named lock(s), 1 transaction(s)"), "{cleaned}");
-        for part in [&format!("closes connection {session},"), "autocommit off", "`SET autocommit = 1`"] {
+        for part in [&format!("closes connection {session},"), "autocommit off", "lose later writes", ADVICE] {
             assert!(closed.contains(part), "{closed}");
         }
     }
@@ -191,7 +194,7 @@ fn without_the_checkout_test_a_customizer_that_switches_autocommit_off_causes_a_
     let session = id(&mut conn);
     let warnings = warnings_at_check_in(conn);
     assert_ne!(id(&mut pool.get().unwrap()), session);
-    assert!(matches!(&warnings[..], [warning] if warning.contains("`test_on_check_out(true)`")), "{warnings:?}");
+    assert!(matches!(&warnings[..], [warning] if warning.contains(ADVICE)), "{warnings:?}");
 }
 
 #[test]
@@ -203,6 +206,37 @@ fn the_session_stays_if_autocommit_is_restored_before_check_in() {
     assert_eq!(warnings_at_check_in(conn), [""; 0]);
     table.insert_in_five_checkouts(&pool);
     assert_eq!((table.committed_rows(), id(&mut pool.get().unwrap())), (6, session));
+}
+
+#[test]
+fn the_table_lock_of_a_failed_dump_stays_in_the_pool_only_if_autocommit_is_restored() {
+    for is_restored in [false, true] {
+        let (pool, mut other) = (build(builder(), server().url()), Table::on(server()));
+        let (mut conn, dumped) = (pool.get().unwrap(), unique_name("dumped"));
+        conn.batch_execute(&format!("CREATE TABLE {dumped} (id INT PRIMARY KEY) ENGINE = InnoDB")).unwrap();
+        let dump = format!("LOCK TABLES {dumped} WRITE; SET autocommit = 0; INSERT INTO {dumped} VALUES (1), (1)");
+        conn.batch_execute(&dump).expect_err("a duplicate key");
+        if is_restored {
+            conn.batch_execute("ROLLBACK; SET autocommit = 1").unwrap();
+        }
+        drop(conn);
+        let written = pool.get().unwrap().batch_execute(&other.insert());
+        assert_eq!((written.is_err(), other.committed_rows()), (is_restored, i64::from(!is_restored)), "{written:?}");
+    }
+}
+
+/// A checkout that is already waiting does not ask for another connection, so it depends on this replacement.
+#[test]
+fn the_pool_replaces_a_closed_connection_without_a_new_checkout_if_min_idle_is_not_zero() {
+    for min_idle in [None, Some(1)] {
+        let pool = build(builder().min_idle(min_idle), server().url());
+        let mut conn = pool.get().unwrap();
+        let session = id(&mut conn);
+        switch_off(&mut conn).unwrap();
+        drop(conn);
+        wait_until("the pool to open a connection", || pool.state().idle_connections == 1);
+        assert_ne!(id(&mut pool.get().unwrap()), session);
+    }
 }
 
 #[test]

@@ -60,14 +60,25 @@ use crate::{
 ///
 /// Raw SQL, such as a seed file or a dump, may leave `autocommit = 0` set. Later writes outside a transaction would
 /// then stay uncommitted, and be rolled back at check-in. So if a connection returns with autocommit off, the manager
-/// cleans it, logs a warning, and has the pool close it. To keep the connection, end your transaction and restore the
-/// setting before check-in.
+/// cleans it, logs a warning, and has the pool close it. What to do about that warning depends on its cause:
 ///
-/// The connection is also kept if the pool hands out its connections [with autocommit
-/// off](crate::docs::servers_and_proxies#server-settings). The manager reads the pool's setting once, when r2d2 first
-/// tests a connection at checkout, so build a new pool if you change that setting. With `test_on_check_out(false)`, or
-/// if the read fails, the manager uses the server's global setting instead. So keep the checkout test on if a
-/// customizer or `init_connect` sets autocommit.
+/// * **A dump or a seed file.** Load it [on a connection outside the pool](crate::docs::pools#state-left-by-raw-sql).
+///   Don't just switch autocommit back on, because the pool then keeps the session. After a failed dump, that session
+///   may still hold table locks, and have its foreign key checks off.
+/// * **Your code switches autocommit off to begin a transaction.** Use Diesel's `transaction` instead.
+/// * **The whole pool has [autocommit off](crate::docs::servers_and_proxies#server-settings) on purpose.** Build the
+///   pool again with `test_on_check_out(true)`, which is r2d2's default. It then keeps its connections.
+///
+/// The manager reads the pool's setting once, when r2d2 first tests a connection at checkout, so build a new pool if
+/// you change that setting. With `test_on_check_out(false)`, or if the read fails, the manager uses the server's global
+/// setting instead. So keep the checkout test on if a customizer or `init_connect` sets autocommit.
+///
+/// If the leak can come from a section of a [`NamedLockPool`](super::NamedLockPool#raw-sql), also set
+/// [`max_hand_offs(0)`](super::NamedLockPoolBuilder::max_hand_offs). Otherwise the sections that are queued behind it
+/// can lose their writes.
+///
+/// With `min_idle(Some(0))`, r2d2 does not replace a connection that it closes at check-in, so a checkout that is
+/// already waiting can time out. Keep the default of `min_idle`, or set it to at least 1.
 ///
 /// # What it costs
 ///
@@ -178,8 +189,7 @@ fn try_clean<C: AnyConnection>(conn: &mut C, pool_autocommit: Option<bool>) -> b
         warn!(
             target: TARGET, connection;
             "the pool closes connection {connection}, which came back with autocommit off and could lose later writes; \
-             if the whole pool has autocommit off on purpose, build it again with `test_on_check_out(true)`; \
-             otherwise end your transaction and run `SET autocommit = 1` before check-in"
+             see \"Autocommit\" in the API documentation of `CleanSessions`"
         );
         return false;
     }

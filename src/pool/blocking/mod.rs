@@ -85,6 +85,23 @@ use crate::{
 /// A non-waiting section ([`try_with_named_lock`](Self::try_with_named_lock), or a timeout of zero) still waits for a
 /// connection, up to the pool's `connection_timeout`.
 ///
+/// # Raw SQL
+///
+/// If your sections can leave a raw transaction or `autocommit = 0` behind, **use [`CleanSessions`] with
+/// [`max_hand_offs(0)`](NamedLockPoolBuilder::max_hand_offs)**. You need both, because `CleanSessions` acts only at
+/// check-in, and a hand-off passes the connection to the next section without a check-in:
+///
+/// * On both servers, a leaked `SET autocommit = 0` can be handed off. If the next section writes without its own
+///   transaction, it returns `Ok`, but `CleanSessions` rolls back those writes at check-in.
+/// * On MySQL, a transaction that raw SQL has left open is handed off too, because checking for it would cost one more
+///   statement per hand-off. The next section then reads uncommitted data, and its own `BEGIN` commits that data. If
+///   that section writes without its own transaction, `CleanSessions` rolls back those writes too.
+/// * On MariaDB without group confirmation, the pool detects an open transaction, and releases the lock instead of
+///   handing it off. But the transaction stays open for the connection's next user, unless the pool's manager is
+///   `CleanSessions`.
+///
+/// Load dumps and seed files [on a connection outside the pool](crate::docs::pools#state-left-by-raw-sql).
+///
 /// # What it does not promise
 ///
 /// [The limits of every section](NamedLock::run) apply. In addition:
@@ -103,15 +120,6 @@ use crate::{
 ///   can detect this with its test at checkout, or with the manager's `has_broken` (as with Diesel's manager). If
 ///   neither check detects it, r2d2 keeps handing out the dead connection, and sections on it fail with
 ///   [`Broken`](NamedLockError::Broken).
-/// * On MySQL, if a closure begins a transaction with raw SQL and leaves it open, the transaction is handed off
-///   together with the lock. This happens even if the pool's manager is [`CleanSessions`]. The next section then reads
-///   uncommitted data, and its own `BEGIN` commits that data. If that section writes without its own transaction,
-///   [`CleanSessions`] rolls back those writes too at check-in. Checking for an open transaction on MySQL would cost
-///   one more statement per hand-off. On MariaDB without group confirmation, the pool detects the open transaction, and
-///   releases the lock instead of handing it off. But the transaction stays open for the connection's next user, unless
-///   the pool's manager is [`CleanSessions`].
-/// * On both servers, a leaked `SET autocommit = 0` can be handed off too, so restore that setting before your closure
-///   returns. Otherwise [`CleanSessions`] rolls back what the next section writes without its own transaction.
 /// * A section with several locks ([`NamedLock::all_of`]) queues for each of those locks, but neither gives nor
 ///   receives hand-offs. A section with an [idle limit](NamedLock::idle_limit) or a [`reentrant`](NamedLock::reentrant)
 ///   lock does not give or receive hand-offs either.
