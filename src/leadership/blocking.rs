@@ -162,6 +162,9 @@ impl<C: AnyConnection + Send + 'static> LeaderElection<C> {
     /// for the lock each run on a separate thread. If either step hangs, its thread is detached, and lives on until
     /// the operating system ends the blocked call.
     ///
+    /// The campaign can also exceed `timeout` by up to 35 seconds while it waits for its
+    /// [term](crate::docs::leader_election), for example behind an open transaction that has checked the previous term.
+    ///
     /// The candidate waits in the server's queue for the lock, and rejoins that queue once per
     /// [`idle_limit`](Self::idle_limit). After a transient error, the candidate logs the error at `warn` and retries on
     /// a new connection. So a campaign continues while the server is down. If you need to be able to stop campaigning,

@@ -145,6 +145,9 @@ impl<C: AnyOwnedConnection> LeaderElection<C> {
     /// request for the lock, the campaign stops waiting 10 seconds after the response was due. Give candidates a
     /// dedicated pool or dedicated connections.
     ///
+    /// The campaign can also exceed `timeout` by up to 35 seconds while it waits for its
+    /// [term](crate::docs::leader_election), for example behind an open transaction that has checked the previous term.
+    ///
     /// The candidate waits in the server's queue for the lock, and rejoins that queue once per
     /// [`idle_limit`](Self::idle_limit). After a transient error, the candidate logs the error at `warn` and retries on
     /// a new connection.

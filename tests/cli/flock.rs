@@ -54,6 +54,19 @@ fn shared_and_exclusive_runs_conflict_as_they_do_with_flock() {
 }
 
 #[test]
+fn two_paths_to_one_file_are_one_lock_for_flock_but_two_names() {
+    let folder = tempfile::tempdir_in("/tmp").unwrap();
+    std::os::unix::fs::symlink("script", folder.path().join("link")).unwrap();
+    for (path, status) in [("script", 9), ("./script", 0), ("link", 0)] {
+        let statuses = ["flock", "named-lock run"].map(|program| {
+            let line = format!("{program} $FOLDER/script {program} -n -E 9 $FOLDER/{path} true");
+            Program::start(shell(&line).env("FOLDER", folder.path())).finish().status
+        });
+        assert_eq!(statuses, [9, status], "{path}");
+    }
+}
+
+#[test]
 fn options_may_follow_the_name_and_file_descriptors_are_refused() {
     let name = unique_name("first");
     assert_eq!(finish(tool(&["run", &name, "-n", "--", "echo", "--", "ran"])).stdout, "-- ran\n");

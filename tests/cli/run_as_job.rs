@@ -2,10 +2,10 @@
 
 use std::time::{Duration, SystemTime};
 
-use diesel::connection::SimpleConnection;
+use diesel::{RunQueryDsl, connection::SimpleConnection, sql_query};
 use serde_json::{Value, json};
 use testkit::{
-    common::{holder, kill},
+    common::{holder, is_mysql, kill},
     database::{Database, database},
     program::Program,
 };
@@ -217,4 +217,20 @@ fn an_early_call_waits_for_its_period() {
     let script = format!("test $(date +%s) -ge {boundary} && echo $NAMED_LOCK_PERIOD");
     let period = humantime::format_rfc3339(SystemTime::UNIX_EPOCH + Duration::from_secs(boundary)).to_string();
     job.assert_run(&format!("-n --once-per 1d --offset {} -c '{script}'", boundary % 86_400), 0, &period);
+}
+
+#[test]
+fn mysql_accepts_the_period_in_a_delete_only_without_its_final_z() {
+    let job = Job::new();
+    let printed = job.start("run", "--once-per 1d ./period").finish().stdout;
+    let (with_z, mut conn) = (printed.trim(), job.0.connect());
+    let without_z = with_z.strip_suffix('Z').expect("a time in UTC");
+    conn.batch_execute("CREATE TABLE visits (at DATETIME)").unwrap();
+    conn.batch_execute(&format!("INSERT INTO visits VALUES ('{without_z}' - INTERVAL 1 SECOND), ('{without_z}')"))
+        .unwrap();
+    let mut delete_before = |time| sql_query(format!("DELETE FROM visits WHERE at < '{time}'")).execute(&mut conn);
+    if is_mysql() {
+        delete_before(with_z).expect_err("an incorrect datetime value");
+    }
+    assert_eq!(delete_before(without_z), Ok(1));
 }

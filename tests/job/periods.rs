@@ -38,6 +38,21 @@ fn a_daily_job_called_hourly_for_thirty_days_runs_thirty_times_and_keeps_two_row
 }
 
 #[test]
+fn a_timer_at_uneven_times_runs_at_each_tick_only_if_each_has_its_own_period() {
+    let database = database_with_ledger();
+    let mut conn = database.connect();
+    for (period, runs) in [(12 * HOUR, 10), (HOUR, 20)] {
+        let job = job("uneven").once_per(period);
+        let ticks = (0..10).flat_map(|day| [14, 22].map(|hour| day * DAY + hour * HOUR));
+        let ran = ticks.filter(|&tick| {
+            set_clock(&mut conn, tick);
+            run(&job, &mut conn).unwrap() == RAN
+        });
+        assert_eq!(ran.count(), runs, "{period:?}");
+    }
+}
+
+#[test]
 fn every_tick_of_a_timer_on_the_boundary_runs_whether_it_is_early_or_late() {
     let database = database_with_ledger();
     let (mut conn, job) = (database.connect(), job("timer").once_per(MINUTE));

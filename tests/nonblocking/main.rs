@@ -6,6 +6,9 @@ mod character_sets;
 mod checkouts;
 #[cfg(feature = "bb8")]
 mod composition;
+// Only the feature `cli` makes mysql_async a direct dependency.
+#[cfg(feature = "cli")]
+mod driver_cache;
 mod dropped;
 mod dropped_in_turn;
 mod dropped_waits;
