@@ -141,7 +141,7 @@ check_dependencies() {
     fi
     step "dependencies" cargo deny --log-level error check --hide-inclusion-graph bans licenses sources
     if cargo deny --log-level error fetch db; then
-        step "known vulnerabilities" cargo deny check --disable-fetch advisories
+        step "known vulnerabilities" cargo deny check advisories
     else
         untested "known vulnerabilities of the dependencies: their database can't be reached"
     fi
