@@ -147,6 +147,7 @@ impl<C: AnyOwnedConnection> LeaderElection<C> {
     ///
     /// The campaign can also exceed `timeout` by up to 35 seconds while it waits for its
     /// [term](crate::docs::leader_election), for example behind an open transaction that has checked the previous term.
+    /// After those 35 seconds, the attempt fails with [`NoConnection`](CampaignError::NoConnection).
     ///
     /// The candidate waits in the server's queue for the lock, and rejoins that queue once per
     /// [`idle_limit`](Self::idle_limit). After a transient error, the candidate logs the error at `warn` and retries on

@@ -62,20 +62,21 @@ use crate::{
 /// then stay uncommitted, and be rolled back at check-in. So if a connection returns with autocommit off, the manager
 /// cleans it, logs a warning, and has the pool close it. What to do about that warning depends on its cause:
 ///
-/// * **A dump or a seed file.** Load it [on a connection outside the pool](crate::docs::pools#state-left-by-raw-sql).
-///   Don't just switch autocommit back on, because the pool then keeps the session. After a failed dump, that session
-///   may still hold table locks, and have its foreign key checks off.
-/// * **Your code switches autocommit off to begin a transaction.** Use Diesel's `transaction` instead.
-/// * **The whole pool has [autocommit off](crate::docs::servers_and_proxies#server-settings) on purpose.** Build the
-///   pool again with `test_on_check_out(true)`, which is r2d2's default. It then keeps its connections.
+/// * **A dump or a seed file.** Load it [on a connection outside the pool](crate::docs::pools#state-left-by-raw-sql),
+///   and then close that connection. A failed dump may leave tables locked and foreign key checks off. So don't just
+///   switch autocommit back on, or the pool keeps the session in that state.
+/// * **Your code switches autocommit off to begin a transaction.** Use Diesel's `transaction` instead. If that code
+///   leaves no other state, it can also end its transaction and restore the setting before check-in.
+/// * **A customizer or `init_connect` switches autocommit off for the whole pool.** Build the pool again with
+///   `test_on_check_out(true)`, which is r2d2's default.
 ///
-/// The manager reads the pool's setting once, when r2d2 first tests a connection at checkout, so build a new pool if
-/// you change that setting. With `test_on_check_out(false)`, or if the read fails, the manager uses the server's global
-/// setting instead. So keep the checkout test on if a customizer or `init_connect` sets autocommit.
+/// A pool that hands out its connections [with autocommit off](crate::docs::servers_and_proxies#server-settings) keeps
+/// them. The manager reads the pool's setting once, when r2d2 first tests a connection at checkout, so build a new pool
+/// if you change that setting. With `test_on_check_out(false)`, or if the read fails, the manager uses the server's
+/// global setting instead. So keep the checkout test on if a customizer or `init_connect` sets autocommit.
 ///
 /// If the leak can come from a section of a [`NamedLockPool`](super::NamedLockPool#raw-sql), also set
-/// [`max_hand_offs(0)`](super::NamedLockPoolBuilder::max_hand_offs). Otherwise the sections that are queued behind it
-/// can lose their writes.
+/// [`max_hand_offs(0)`](super::NamedLockPoolBuilder::max_hand_offs). Otherwise later sections can lose their writes.
 ///
 /// With `min_idle(Some(0))`, r2d2 does not replace a connection that it closes at check-in, so a checkout that is
 /// already waiting can time out. Keep the default of `min_idle`, or set it to at least 1.

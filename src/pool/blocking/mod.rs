@@ -98,9 +98,10 @@ use crate::{
 ///   that section writes without its own transaction, `CleanSessions` rolls back those writes too.
 /// * On MariaDB without group confirmation, the pool detects an open transaction, and releases the lock instead of
 ///   handing it off. But the transaction stays open for the connection's next user, unless the pool's manager is
-///   `CleanSessions`.
+///   `CleanSessions`. With group confirmation, the transaction can be handed off, as on MySQL.
 ///
-/// Load dumps and seed files [on a connection outside the pool](crate::docs::pools#state-left-by-raw-sql).
+/// Switching hand-offs off protects the later sections. Whatever the leaking section has not committed is still rolled
+/// back. For dumps and seed files, see [State left by raw SQL](crate::docs::pools#state-left-by-raw-sql).
 ///
 /// # What it does not promise
 ///
@@ -358,7 +359,8 @@ impl<M: ManageConnection> NamedLockPoolBuilder<M> {
     }
 
     /// Sets how many times a lock is handed off from thread to thread before it is released to other processes. With 0,
-    /// there are no hand-offs, so every section acquires and releases the lock itself.
+    /// there are no hand-offs, so every section acquires and releases the lock itself. You may need 0 if your sections
+    /// run [raw SQL](NamedLockPool#raw-sql).
     ///
     /// Defaults to 16.
     pub fn max_hand_offs(mut self, max: u32) -> Self {

@@ -83,7 +83,8 @@ use crate::{
 /// instead.
 ///
 /// An async pool has no `CleanSessions`, so a raw transaction or `autocommit = 0` stays in the connection even with
-/// `max_hand_offs(0)`. Run SQL that can leave such state on a connection outside the pool.
+/// `max_hand_offs(0)`. Later sections can then return `Ok` although their writes are not committed. Run SQL that can
+/// leave such state on a connection outside the pool.
 ///
 /// The backend `DB` is inferred. If you need to write out the type for a pool of `AsyncMariadbConnection`, use
 /// `NamedLockPool<P, Mariadb>`.
