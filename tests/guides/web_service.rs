@@ -107,6 +107,26 @@ fn only_invalid_and_overlapping_times_are_refused() {
 }
 
 #[test]
+fn a_writer_that_does_not_take_the_lock_can_book_a_room_twice() {
+    let (database, _) = hotel();
+    let unlocked = "INSERT INTO bookings (room, starts, ends) VALUES (900, 1, 3)";
+    let response = book_during(&database.url, 900, "INSERT", || database.connect().batch_execute(unlocked).unwrap());
+    assert_eq!((response, rows(&database, "bookings")), (BOOKED, 2));
+}
+
+#[test]
+fn handlers_that_hold_all_connections_can_book_only_after_dropping_them() {
+    let (database, locks) = hotel();
+    let handlers = Vec::from_iter((910..920).map(|room| (room, locks.pool().get().unwrap())));
+    assert_eq!(at_once(910..920, |room| book(&locks, room, 1, 3)), [BUSY; 10]);
+    let responses = at_once(handlers, |(room, conn)| {
+        drop(conn);
+        book_with_retry(&locks, room, 1, 3)
+    });
+    assert_eq!((responses, rows(&database, "bookings")), (vec![BOOKED; 10], 10));
+}
+
+#[test]
 fn thirty_guests_who_race_for_each_of_twenty_rooms_make_twenty_bookings() {
     let (database, _) = hotel();
     assert_one_guest_gets_each_room(&database.url, 100..120);
