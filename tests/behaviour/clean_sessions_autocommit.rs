@@ -6,7 +6,7 @@ use std::{
     panic::{RefUnwindSafe, UnwindSafe},
     sync::{
         Barrier,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU32, Ordering},
     },
     thread,
 };
@@ -16,7 +16,7 @@ use diesel::{
     prelude::*,
     r2d2::{self, Builder, CustomizeConnection, Pool, TestCustomizer},
 };
-use diesel_named_lock::pool::CleanSessions;
+use diesel_named_lock::{NamedLockExt, pool::CleanSessions};
 use test_server::Server;
 use testkit::{
     backend::DbConnection,
@@ -206,6 +206,73 @@ fn the_session_stays_if_autocommit_is_restored_before_check_in() {
     assert_eq!(warnings_at_check_in(conn), [""; 0]);
     table.insert_in_five_checkouts(&pool);
     assert_eq!((table.committed_rows(), id(&mut pool.get().unwrap())), (6, session));
+}
+
+/// Lets four clients each add one to a counter, and returns the counter. All clients have read the table before any
+/// calls `increment`, which gets a name that serves for both the table and the lock.
+fn count_to_four(
+    builder: Builder<CleanSessions<Manager>>,
+    increment: fn(&mut DbConnection, &str) -> QueryResult<()>,
+) -> i64 {
+    let (pool, Table { name, mut observer }) = (build(builder.max_size(4), server().url()), Table::on(server()));
+    observer.batch_execute(&format!("INSERT INTO {name} VALUES (0)")).unwrap();
+    let mut clients = [(); 4].map(|()| pool.get().unwrap());
+    clients.iter_mut().for_each(|conn| assert_eq!(read_counter(conn, &name), 0));
+    thread::scope(|scope| {
+        for mut conn in clients {
+            let name = &name;
+            scope.spawn(move || increment(&mut conn, name).unwrap());
+        }
+    });
+    read_counter(&mut observer, &name)
+}
+
+fn read_counter(conn: &mut DbConnection, table: &str) -> i64 {
+    number(conn, &format!("SELECT a AS number FROM {table}")).unwrap()
+}
+
+fn write_counter(conn: &mut DbConnection, table: &str, value: i64) -> QueryResult<()> {
+    conn.batch_execute(&format!("UPDATE {table} SET a = {value}"))
+}
+
+#[test]
+fn with_named_lock_transaction_loses_no_update_after_an_earlier_read_with_or_without_autocommit() {
+    for builder in [builder(), customized(switch_off)] {
+        let counter = count_to_four(builder, |conn, name| {
+            conn.with_named_lock_transaction(name, NEVER, |conn| {
+                let value = read_counter(conn, name);
+                write_counter(conn, name, value + 1)
+            })
+        });
+        assert_eq!(counter, 4);
+    }
+}
+
+#[test]
+fn without_autocommit_a_transaction_around_only_the_write_loses_updates() {
+    let counter = count_to_four(customized(switch_off), |conn, name| {
+        conn.with_named_lock(name, NEVER, |conn| {
+            let value = read_counter(conn, name);
+            conn.transaction(|conn| write_counter(conn, name, value + 1))
+        })
+    });
+    assert_eq!(counter, 1);
+}
+
+#[test]
+fn a_raw_commit_between_the_release_and_check_in_loses_updates() {
+    static READS: AtomicU32 = AtomicU32::new(0);
+    let counter = count_to_four(builder(), |conn, name| {
+        switch_off(conn)?;
+        conn.with_named_lock(name, NEVER, |conn| {
+            let value = read_counter(conn, name);
+            READS.fetch_add(1, Ordering::Relaxed);
+            write_counter(conn, name, value + 1)
+        })?;
+        wait_until("the second holder to read", || READS.load(Ordering::Relaxed) > 1);
+        conn.batch_execute("COMMIT; SET autocommit = 1")
+    });
+    assert!(counter < 4);
 }
 
 #[test]

@@ -89,7 +89,9 @@ fn autocommit_that_is_off_is_reported() {
     before.batch_execute("SET GLOBAL autocommit = OFF").unwrap();
     assert_finding(&server_report(&mut before).unwrap(), Topic::Autocommit, Severity::Warning, "new sessions");
     let mut after = connect_to(&server);
-    assert_finding(&server_report(&mut after).unwrap(), Topic::Autocommit, Severity::Danger, "this session");
+    for part in ["this session", "`with_named_lock_transaction`"] {
+        assert_finding(&server_report(&mut after).unwrap(), Topic::Autocommit, Severity::Danger, part);
+    }
     after.batch_execute("SET GLOBAL autocommit = ON; SET SESSION autocommit = ON").unwrap();
     assert_eq!(findings_on(&server_report(&mut after).unwrap(), Topic::Autocommit), Vec::<&Finding>::new());
 }

@@ -292,7 +292,8 @@ fn autocommit(facts: &Facts) -> Vec<Finding> {
              statement is rolled back, or committed after the lock is released."
         ),
         "Run `SET GLOBAL autocommit = ON`, and `SET autocommit = ON` in each open session. Also put `autocommit = 1` \
-         into the server's configuration, or a restart undoes it. Or write in a transaction (`conn.transaction`).",
+         into the server's configuration, or a restart undoes it. Or use `with_named_lock_transaction`, so that \
+         a section both reads and writes in a new transaction.",
     )]
 }
 

@@ -66,9 +66,10 @@ use crate::{
 ///   and then close that connection. A failed dump may leave tables locked and foreign key checks off. So don't just
 ///   switch autocommit back on, or the pool keeps the session in that state.
 /// * **Your code switches autocommit off to begin a transaction.** Use Diesel's `transaction` instead. If that code
-///   leaves no other state, it can also end its transaction and restore the setting before check-in.
+///   takes a lock, use [`with_named_lock_transaction`], which commits before it releases the lock.
 /// * **A customizer or `init_connect` switches autocommit off for the whole pool.** Build the pool again with
-///   `test_on_check_out(true)`, which is r2d2's default.
+///   `test_on_check_out(true)`, which is r2d2's default. Run that pool's sections with [`with_named_lock_transaction`].
+///   Otherwise a section can read the snapshot of an earlier `SELECT`, and lose updates.
 ///
 /// A pool that hands out its connections [with autocommit off](crate::docs::servers_and_proxies#server-settings) keeps
 /// them. The manager reads the pool's setting once, when r2d2 first tests a connection at checkout, so build a new pool
@@ -100,6 +101,8 @@ use crate::{
 /// * The manager does not make [`completion_type = CHAIN`](crate::docs::servers_and_proxies#server-settings) safe.
 /// * Diesel's test transactions (`TestCustomizer`) are kept open, even with autocommit off. A transaction that raw SQL
 ///   begins inside a test transaction is not detected.
+///
+/// [`with_named_lock_transaction`]: crate::NamedLockExt::with_named_lock_transaction
 #[derive(Debug, Clone)]
 pub struct CleanSessions<M> {
     manager: M,
