@@ -292,6 +292,10 @@ impl SingletonJob {
     ///
     /// By default, a call does not wait.
     ///
+    /// With [`once_per`](Self::once_per), choose a timeout that ends within the call's
+    /// [period](crate::docs::jobs#periods). A call that gets the lock in the next period, or just before it,
+    /// runs the job for that period, even if another host has just finished a run.
+    ///
     /// For a job with a key, this option also changes the result when the lock is not acquired in time, even if
     /// `timeout` is zero. The call returns [`Busy`](super::JobOutcome::Busy) only if the same key is running elsewhere.
     /// If the key still has to be run, the call returns [`JobError::OtherKeyRunning`].

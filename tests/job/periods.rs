@@ -1,6 +1,9 @@
 //! Tests `once_per`, which allows one successful run in each fixed period.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::{
+    thread,
+    time::{Duration, UNIX_EPOCH},
+};
 
 use diesel::connection::SimpleConnection;
 use diesel_named_lock::job::{JobError, JobOutcome, SingletonJob, server_time};
@@ -41,7 +44,7 @@ fn a_daily_job_called_hourly_for_thirty_days_runs_thirty_times_and_keeps_two_row
 fn a_timer_at_uneven_times_runs_at_each_tick_only_if_each_has_its_own_period() {
     let database = database_with_ledger();
     let mut conn = database.connect();
-    for (period, runs) in [(12 * HOUR, 10), (HOUR, 20)] {
+    for (period, runs) in [(12 * HOUR, 10), (8 * HOUR, 20)] {
         let job = job("uneven").once_per(period);
         let ticks = (0..10).flat_map(|day| [14, 22].map(|hour| day * DAY + hour * HOUR));
         let ran = ticks.filter(|&tick| {
@@ -49,6 +52,32 @@ fn a_timer_at_uneven_times_runs_at_each_tick_only_if_each_has_its_own_period() {
             run(&job, &mut conn).unwrap() == RAN
         });
         assert_eq!(ran.count(), runs, "{period:?}");
+    }
+}
+
+/// A session's clock can't be set during its wait, so the waiters' clocks already show the end of a one-hour wait.
+#[test]
+fn a_waiting_host_repeats_the_job_if_its_wait_ends_in_the_next_period() {
+    assert!(include_str!("../../docs/jobs.md").contains("use eight-hour periods"));
+    let database = database_with_ledger();
+    let mut conn = database.connect();
+    for (period, repeats) in [(HOUR, 1), (8 * HOUR, 0)] {
+        let job = job("waiting").once_per(period).wait_for_lock(HOUR).idle_limit(NEVER);
+        for tick in [14 * HOUR, 22 * HOUR] {
+            let start_waiter = |()| {
+                let (mut conn, job) = (database.connect(), job.clone());
+                set_clock(&mut conn, tick + HOUR);
+                let session = id(&mut conn);
+                let waiter = thread::spawn(move || run(&job, &mut conn).unwrap());
+                wait_until_waiting(session);
+                waiter
+            };
+            set_clock(&mut conn, tick);
+            let outcome = job.run(&mut conn, |_| Ok::<_, JobError>([(); 2].map(start_waiter)));
+            let Ok(JobOutcome::Ran(waiters)) = outcome else { panic!("{outcome:?}") };
+            let outcomes = waiters.map(|waiter| waiter.join().unwrap());
+            assert_eq!(outcomes.iter().filter(|&outcome| *outcome == RAN).count(), repeats, "{period:?}");
+        }
     }
 }
 
