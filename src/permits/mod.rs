@@ -42,8 +42,9 @@ use crate::{
 ///
 /// Each permit is a named lock. For the name `mail`, these locks are `mail:permit#1`, `mail:permit#2` and so on.
 /// Waiting sections queue for one more lock, `mail:permit#wait`, which is called the *turnstile*. The server grants the
-/// turnstile first come, first served. Like any named lock, a permit belongs to a session, so the permit can't leak. If
-/// a process dies, the server frees the permit of that process at once.
+/// turnstile first come, first served, [as far as we observe](crate::docs::timeouts_and_retries#retrying). Like any
+/// named lock, a permit belongs to a session, so the permit can't leak. If a process dies, the server frees the permit
+/// of that process at once.
 ///
 /// A permit stays held until its section ends. As with any lock, the section fails if the permit was lost. Log lines
 /// and errors name the specific lock that they concern, such as `mail:permit#2`. The exceptions are
