@@ -8,7 +8,7 @@ use std::{
 };
 
 use diesel::connection::SimpleConnection;
-use rustix::process::Signal;
+use rustix::process::{Signal, kill_process};
 use tempfile::TempDir;
 use testkit::{
     common::*,
@@ -16,7 +16,11 @@ use testkit::{
     program::{Finished, Program},
 };
 
-use crate::{fixture::*, same_instant::race};
+use crate::{
+    descendants::{is_running, pid},
+    fixture::*,
+    same_instant::race,
+};
 
 const MANUAL: &str = include_str!("../../docs/cli.md");
 
@@ -62,6 +66,11 @@ struct BackupHosts {
 
 impl BackupHosts {
     fn new() -> Self {
+        Self::with_script(str::to_owned)
+    }
+
+    /// Like `new`, but lets `adapt` change the backup script.
+    fn with_script(adapt: impl FnOnce(&str) -> String) -> Self {
         let (line, folder) = recipe("*/10 * * * * ", "dump", "dump");
         let database = database();
         init(&database, &[]);
@@ -78,7 +87,7 @@ impl BackupHosts {
         // Let a child process write the script. If this process opened the file, a child that another test is starting
         // could inherit the descriptor, and executing the script would fail with "Text file busy".
         let mut write = shell(r#"printf %s "$0" >report && chmod +x report"#);
-        write.arg(script.replace("/srv/shop", hosts.folder.path().to_str().unwrap())).current_dir(&hosts.folder);
+        write.arg(adapt(script).replace("/srv/shop", hosts.folder.path().to_str().unwrap())).current_dir(&hosts.folder);
         assert_eq!(finish(write).status, 0);
         hosts
     }
@@ -151,6 +160,48 @@ fn a_failed_dump_in_the_backup_script_keeps_the_old_backup_and_is_retried() {
     hosts.assert_call("ROWS=partial DUMP_STATUS=3", 3, "", "old");
     hosts.let_minutes_pass(10);
     hosts.assert_call("ROWS=new", 0, "ping\n", "new");
+}
+
+/// Starts the crontab line on one host, and kills its dump, which has forked a worker. Asserts that the run fails with
+/// `status`, and that the worker does not outlive the run.
+#[track_caller]
+fn assert_killed_dump_leaves_no_worker(hosts: &BackupHosts, status: i32) {
+    let mut host = hosts.start("DUMP_FORKS=1");
+    let worker = pid(&host, "worker");
+    kill_process(pid(&host, "dump"), Signal::KILL).unwrap();
+    let (ended, has_survived) = (host.status(), is_running(worker));
+    if has_survived {
+        kill_process(worker, Signal::KILL).unwrap();
+    }
+    assert_eq!((ended, has_survived), (status, false), "{}", host.stderr);
+}
+
+#[test]
+fn the_worker_of_a_killed_step_in_the_backup_script_is_stopped_before_the_retry() {
+    const STEP: &str = r#"/srv/shop/dump | gzip >"$new""#;
+    for step in [STEP, &format!("set -E; back_up() {{ {STEP}; }}; back_up")] {
+        let mut hosts = BackupHosts::with_script(|script| {
+            assert!(script.contains(STEP));
+            script.replace(STEP, step)
+        });
+        hosts.line += " 3>&1";
+        hosts.assert_call("ROWS=old", 0, "ping\n", "old");
+        hosts.let_minutes_pass(24 * 60);
+        assert_killed_dump_leaves_no_worker(&hosts, 128 + 15);
+        hosts.assert_call("ROWS=early", 0, "", "old");
+        hosts.let_minutes_pass(10);
+        hosts.assert_call("ROWS=new", 0, "ping\n", "new");
+    }
+}
+
+#[test]
+fn the_worker_of_a_killed_step_is_stopped_if_sh_starts_the_step_with_exec() {
+    let mut hosts = BackupHosts::new();
+    let (without_command, _) = hosts.line.rsplit_once(' ').unwrap();
+    hosts.line = format!("{without_command} -c 'cd backups && exec ../dump' 3>&1");
+    assert_killed_dump_leaves_no_worker(&hosts, 128 + 9);
+    hosts.let_minutes_pass(10);
+    assert_eq!(hosts.call("ROWS=new").stdout, "new");
 }
 
 #[test]

@@ -74,3 +74,42 @@ fn a_run_with_a_timeout_waits_for_a_member_that_has_failed_out_of_its_group() {
     wait_until("offline mode", || number(&mut administrator, "SELECT @@offline_mode AS number") == Some(1));
     assert_run_waits_until_online(&failing);
 }
+
+mod slow {
+    use rustix::process::Signal;
+    use testkit::{clusters::signal, proxy::Proxy};
+
+    use super::*;
+
+    /// The new server has room for the waiting runs, but another run holds a permit or a share there.
+    #[test]
+    fn after_a_failover_a_wait_for_a_permit_or_share_hangs_until_its_timeout_or_until_no_holder_is_left() {
+        let (old, new, name) = (private_server(), server(), unique_name("partly"));
+        let (proxy, mut conn) = (Proxy::to(&old), connect_to(&old));
+        let start = |url: &str, options: &str, script: &str| {
+            let line = format!("exec named-lock run --idle-limit 1h {options} {name} -c '{script}'");
+            Program::start(shell(&line).env("DATABASE_URL", url))
+        };
+        let hold = |options| {
+            let run = start(new.url(), options, "echo ran; exec cat");
+            run.stdout.wait_for("ran");
+            run
+        };
+        let kinds = ["--permits 2", "--shared"];
+        // Make the runs queue at the turnstile. The first in line would poll for a permit, and so notice the failover.
+        for kind in ["permit", "shared"] {
+            assert_eq!(get_lock(&mut conn, &format!("{name}:{kind}#wait"), 0), Some(1));
+        }
+        let new_holders = kinds.map(hold);
+        let [endless, limited] =
+            ["", "-w 30"].map(|wait| kinds.map(|kind| start(proxy.url(), &format!("{kind} {wait}"), "echo ran")));
+        let waiters = format!("SELECT COUNT(*) AS number FROM {} WHERE STATE = 'User lock'", process_list());
+        wait_until("all runs to wait", || number(&mut conn, &waiters) == Some(4));
+        proxy.redirect_to(new);
+        signal(&old, Signal::STOP);
+        assert_eq!(limited.map(|mut run| run.status_within(2 * PATIENCE)), [69; 2]);
+        assert!(endless.iter().all(|run| run.stdout.to_string().is_empty()));
+        assert_eq!(new_holders.map(|mut run| run.finish().status), [0; 2]);
+        assert_eq!(endless.map(|mut run| run.status_within(2 * PATIENCE)), [0; 2]);
+    }
+}
