@@ -35,6 +35,10 @@ use crate::{
 /// node whose confirmation it does not need.
 const RELEASE_GRACE: Duration = Duration::from_millis(20);
 
+/// A wait for the lock is reported to the protocol as long after this time, or after `answer_within` if that is
+/// shorter.
+const LONG_WAIT: Duration = Duration::from_secs(1);
+
 /// One try to acquire the lock on a majority of the nodes. If it succeeds, the `QuorumGuard` keeps the attempt, and
 /// uses it to borrow a connection for the closure and to release the lock.
 pub(super) struct Attempt<M>
@@ -62,6 +66,8 @@ pub(super) enum NotAcquired {
     TooFew,
     /// The pool of the likely home node had no free connection. The next attempt may succeed.
     HomeIsFull,
+    /// The lock is busy, and the next attempt may be able to use a node that failed in this attempt.
+    Reconnect,
     /// The two nodes with these names are the same server.
     SameServer([String; 2]),
 }
@@ -102,19 +108,30 @@ where
         loop {
             step = match step {
                 Step::Send(command, nodes) => {
+                    let sent_at = Instant::now();
                     let next = self.send(command, nodes);
                     if command == Command::Connect {
                         self.refuse_same_server()?;
                         if waits_for_home && self.is_home_full() {
                             return Err(NotAcquired::HomeIsFull);
                         }
+                        let configured = self.quorum.home.filter(|home| self.records[*home].server_info.is_some());
+                        let writable = self.records.iter().position(NodeRecord::is_writable);
+                        self.protocol.set_home(configured.or(writable));
+                    }
+                    if command == Command::Wait && sent_at.elapsed() >= LONG_WAIT.min(self.quorum.answer_within) {
+                        let is_usable = |node: &usize| self.quorum.nodes[*node].check_usable().is_ok();
+                        self.protocol.on_long_wait(self.all_nodes().iter().filter(is_usable).collect());
                     }
                     next
                 }
                 Step::Work => {
-                    self.begin();
-                    return Ok(());
+                    if self.begin() {
+                        return Ok(());
+                    }
+                    self.protocol.abort(Step::Pause)
                 }
+                Step::Reconnect => return Err(NotAcquired::Reconnect),
                 Step::TimedOut => return Err(NotAcquired::TimedOut),
                 Step::Pause => return Err(NotAcquired::TooFew),
                 Step::Ended(_) => unreachable!("nothing was begun"),
@@ -124,12 +141,19 @@ where
 
     /// Begins the section, with the nodes that granted the lock as its members. Every other node also gets a worker,
     /// which periodically tries to acquire the lock there.
-    fn begin(&mut self) {
+    ///
+    /// Returns `false` instead if too many nodes are known to have lost the lock since they granted it.
+    fn begin(&mut self) -> bool {
         let held = self.protocol.held();
         self.shared.members.begin_section(held);
+        if self.shared.members.is_lost() {
+            self.shared.members.end_section();
+            return false;
+        }
         for node in (self.all_nodes() - held).iter() {
             self.workers.spawn_if_missing(node);
         }
+        true
     }
 
     fn all_nodes(&self) -> NodeSet {
@@ -152,7 +176,9 @@ where
             step = match step {
                 Step::Send(command, nodes) => self.send(command, nodes),
                 Step::Ended(held) => break held,
-                Step::Pause | Step::Work | Step::TimedOut => unreachable!("the end of a section is a release"),
+                Step::Pause | Step::Reconnect | Step::Work | Step::TimedOut => {
+                    unreachable!("the end of a section is a release")
+                }
             }
         };
         match self.left_open.take() {
@@ -250,9 +276,7 @@ where
     /// this assumes that it is writable.
     fn is_home_full(&self) -> bool {
         let is_full = |record: &NodeRecord| record.state == pool_is_full();
-        let may_be_home = |record: &&NodeRecord| {
-            is_full(record) || record.server_info.as_ref().is_some_and(|info| !info.is_read_only)
-        };
+        let may_be_home = |record: &&NodeRecord| is_full(record) || record.is_writable();
         self.quorum
             .home
             .map(|home| &self.records[home])
@@ -276,8 +300,7 @@ where
     /// member is stale, so its server may have been promoted in the meantime. The last resort is the first member.
     fn home(&self, fresh: NodeSet) -> Option<usize> {
         let current = self.members().current();
-        let can_write = |node: &usize| self.records[*node].server_info.as_ref().is_some_and(|info| !info.is_read_only);
-        let writable = current.iter().find(can_write);
+        let writable = current.iter().find(|node| self.records[*node].is_writable());
         let home = self.preferred_home().or(writable).or((current - fresh).lowest()).or(current.lowest());
         home.filter(|_| self.quorum.rules.is_enough(current))
     }
@@ -329,6 +352,9 @@ where
                 let waits_until = self.shared.deadline.instant().map(|deadline| deadline.max(now));
                 waits_until.and_then(|until| until.checked_add(self.quorum.answer_within))
             }
+            Command::WaitBriefly => {
+                (now + self.quorum.answer_within).checked_add(self.shared.deadline.at_most(self.quorum.answer_within))
+            }
             _ => Some(now + self.quorum.answer_within),
         };
         let mut step = None;
@@ -361,7 +387,11 @@ where
                 _ => uses_grace_period.then(|| Instant::now() + RELEASE_GRACE),
             };
             let until = [self.workers.earliest_due(), wake_at].into_iter().flatten().min();
-            let step = match self.workers.next_reply(until) {
+            let reply = self.workers.next_reply(until);
+            if self.shared.deadline.has_passed() {
+                self.protocol.on_deadline();
+            }
+            let step = match reply {
                 Some((node, reply)) => {
                     uses_grace_period = command == Command::Release;
                     self.handle_reply(node, reply)

@@ -62,7 +62,9 @@
 //    room for another section (`admission.rs`).
 // 2. An attempt connects to all usable nodes, waits for the lock on the first of them, and then tries the other nodes
 //    without waiting (`protocol.rs`). If too many nodes are busy, the attempt waits for one node at a time, in order.
-//    If too few nodes are usable, `Quorum::enter` pauses and starts a new attempt, until the deadline.
+//    It keeps its own nodes only during a brief wait, and *yields* them before a longer one, so that the lock's holder
+//    can regain a node that it has lost. If too few nodes are usable, or the lock is lost before the section begins,
+//    `Quorum::enter` pauses and starts a new attempt, until the deadline.
 // 3. The section begins, and the nodes that granted the lock become its members. The home's worker lends its connection
 //    to the closure.
 // 4. Each worker checks three times per idle limit that its session still holds the lock. A member is removed if its
@@ -407,7 +409,7 @@ where
                     return Err(QuorumError::SameServer { first, second }.into());
                 }
                 Err(NotAcquired::TooFew) if deadline.has_passed() => return Err(attempt.no_majority().into()),
-                Err(NotAcquired::TooFew | NotAcquired::HomeIsFull) => {}
+                Err(NotAcquired::TooFew | NotAcquired::HomeIsFull | NotAcquired::Reconnect) => {}
             }
             drop(attempt);
             thread::sleep(deadline.at_most(backoff.next()));

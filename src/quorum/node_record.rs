@@ -29,6 +29,11 @@ impl NodeRecord {
         }
     }
 
+    /// Returns whether the server is known to accept writes.
+    pub(super) fn is_writable(&self) -> bool {
+        self.server_info.as_ref().is_some_and(|info| !info.is_read_only)
+    }
+
     pub(super) fn has_fresh_info(&self) -> bool {
         self.server_info.is_some() && self.read_at.elapsed() < SERVER_INFO_TTL
     }

@@ -8,6 +8,10 @@
 //!
 //! Nodes are numbered in order of name, so all clients agree on which node is lower. A client never waits for a node
 //! while it holds the lock on a higher node. This rule prevents deadlocks between clients.
+//!
+//! A waiting client may be granted a node that the lock's holder has lost. The holder needs that node back to survive
+//! the next fault, so a client waits only [briefly](Command::WaitBriefly) while it holds any node. For a longer wait,
+//! the client *yields*: it releases all of its nodes, and queues on the lowest busy node.
 
 use super::node_set::NodeSet;
 
@@ -44,6 +48,8 @@ pub enum Command {
     Acquire,
     /// Wait for the lock, until the deadline.
     Wait,
+    /// Wait for the lock, until the response time limit or the deadline, whichever comes first.
+    WaitBriefly,
     /// Release the lock, and verify that the session still held it.
     Release,
 }
@@ -68,6 +74,9 @@ pub enum Step {
     /// The attempt failed, and no lock is held. Pause, so that two clients don't retry in lockstep, and then
     /// [start](Protocol::start) again.
     Pause,
+    /// The lock is busy, and a node that failed in this attempt may have recovered. No lock is held. Start a new
+    /// attempt, which can use that node.
+    Reconnect,
     /// Enough nodes hold the lock, so run the closure. The nodes in [`Protocol::held`] are the section's initial
     /// members.
     Work,
@@ -88,12 +97,34 @@ pub struct Protocol {
     /// The nodes that granted the lock, and have not released it or failed since. `finish` replaces this set with the
     /// section's final members.
     held: NodeSet,
-    /// The nodes on which another session was found to hold the lock.
+    /// The nodes on which the current round found that another session holds the lock.
     busy: NodeSet,
     /// The nodes that have not responded yet.
     pending: NodeSet,
     /// The nodes whose release at the end of the section confirmed that the lock was still held.
     confirmed: NodeSet,
+    /// The node on which the closure should run, if that is known.
+    home: Option<usize>,
+    /// Whether the client has waited for a busy `home` since it last yielded.
+    has_waited_for_home: bool,
+    yield_policy: YieldPolicy,
+    /// The nodes that a new attempt could have connected to at the end of the latest long wait.
+    usable: NodeSet,
+    /// Whether the deadline has passed. From then on, the client neither yields nor waits for its home.
+    is_overdue: bool,
+}
+
+/// Decides whether a client that got too few nodes yields at once, or first waits briefly for the busy nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum YieldPolicy {
+    /// The initial policy. A busy minority is often about to be released, and a brief wait keeps the client's turn.
+    IfMajorityIsBusy,
+    /// The client has just yielded. If it yielded again at once, the clients in the queues of two nodes could keep
+    /// swapping those nodes.
+    AfterBriefWait,
+    /// The client has yielded, and has then had a long wait, so a brief wait would probably expire. Meanwhile, it would
+    /// keep the lowest node from the clients that are ahead of it on the busy node, and they could starve.
+    AtOnce,
 }
 
 /// The current stage of the protocol. An uncontended section goes through `Connecting`, `WaitingOnFirst`,
@@ -108,8 +139,20 @@ enum Phase {
     /// Too few nodes granted the lock, so the client will wait for the lowest busy node. It is first releasing the lock
     /// on all higher nodes, so that the wait can't cause a deadlock.
     BackingOff,
-    /// Waiting for the lock on one node at a time, in ascending order, until enough nodes hold it.
+    /// Waiting briefly for the lock on one node at a time, in ascending order, until enough nodes hold it.
     WaitingInOrder,
+    /// Releasing the lock on all nodes, before waiting on this busy node.
+    Yielding(usize),
+    /// Waiting for the lock on a busy node, while holding no node.
+    WaitingOnBusy,
+    /// Trying to acquire the lock on the lowest node without waiting, after the busy node has granted it.
+    TryingFirst,
+    /// Releasing the lock in order to queue on the lowest node again, because another client holds that node.
+    Requeueing,
+    /// Releasing the lock on the nodes above this busy home, so that the wait for the home can't cause a deadlock.
+    BackingOffForHome(usize),
+    /// Waiting briefly for the lock on the home.
+    WaitingOnHome,
     /// Trying to acquire the lock on the remaining nodes without waiting, after a majority has been reached.
     TryingRemaining,
     /// Releasing the lock on all nodes because the attempt has failed. After the release, the protocol returns the
@@ -132,7 +175,20 @@ enum Phase {
 impl Protocol {
     pub fn new(rules: Rules) -> Self {
         let none = NodeSet::default();
-        Self { rules, phase: Phase::Idle, live: none, held: none, busy: none, pending: none, confirmed: none }
+        Self {
+            rules,
+            phase: Phase::Idle,
+            live: none,
+            held: none,
+            busy: none,
+            pending: none,
+            confirmed: none,
+            home: None,
+            has_waited_for_home: false,
+            yield_policy: YieldPolicy::IfMajorityIsBusy,
+            usable: none,
+            is_overdue: false,
+        }
     }
 
     /// Begins an attempt.
@@ -140,6 +196,24 @@ impl Protocol {
         *self = Self::new(self.rules);
         self.live = NodeSet::first(self.rules.nodes);
         self.start_round(Phase::Connecting, Command::Connect, self.live)
+    }
+
+    /// Sets the node on which the closure should run. If that node is busy, the section waits briefly for it.
+    pub fn set_home(&mut self, home: Option<usize>) {
+        self.home = home;
+    }
+
+    /// Records that a [`Command::Wait`] has taken long. `usable` are the nodes that a new attempt could connect to.
+    pub fn on_long_wait(&mut self, usable: NodeSet) {
+        self.usable = usable;
+        if self.yield_policy == YieldPolicy::AfterBriefWait {
+            self.yield_policy = YieldPolicy::AtOnce;
+        }
+    }
+
+    /// Records that the deadline has passed.
+    pub fn on_deadline(&mut self) {
+        self.is_overdue = true;
     }
 
     /// Returns the nodes that hold the lock. During the section, this is the set with which the section began.
@@ -177,14 +251,27 @@ impl Protocol {
                 self.held.remove(node);
             }
             (
-                Phase::WaitingOnFirst | Phase::TryingOthers | Phase::WaitingInOrder | Phase::TryingRemaining,
+                Phase::WaitingOnFirst
+                | Phase::TryingOthers
+                | Phase::WaitingInOrder
+                | Phase::WaitingOnBusy
+                | Phase::TryingFirst
+                | Phase::WaitingOnHome
+                | Phase::TryingRemaining,
                 Response::Done,
             ) => self.held.insert(node),
             (Phase::RollingBack | Phase::ReleasingOthers | Phase::ReleasingFirst, _) => {
                 self.held.remove(node);
                 self.confirmed.insert(node);
             }
-            (Phase::BackingOff | Phase::Aborting(_), _) => self.held.remove(node),
+            (
+                Phase::BackingOff
+                | Phase::Yielding(_)
+                | Phase::Requeueing
+                | Phase::BackingOffForHome(_)
+                | Phase::Aborting(_),
+                _,
+            ) => self.held.remove(node),
             (_, Response::Busy) => self.busy.insert(node),
             (_, Response::Done) => {}
         }
@@ -203,14 +290,25 @@ impl Protocol {
 
     /// Decides what follows the round that has just completed.
     fn next_step(&mut self) -> Step {
+        let is_busy = !self.busy.is_empty();
         match self.phase {
-            Phase::Connecting => self.wait_on_first(),
-            // The node on which we were waiting has failed, so queue on the next node.
-            Phase::WaitingOnFirst if self.held.is_empty() && self.busy.is_empty() => self.wait_on_first(),
-            Phase::WaitingOnFirst | Phase::WaitingInOrder if !self.busy.is_empty() => self.abort(Step::TimedOut),
-            Phase::WaitingOnFirst => self.acquire_others(),
+            Phase::Connecting | Phase::Requeueing => self.wait_on_first(),
+            Phase::WaitingOnFirst | Phase::WaitingOnBusy if is_busy => self.abort(Step::TimedOut),
+            Phase::WaitingInOrder | Phase::TryingFirst if is_busy && self.is_overdue => self.abort(Step::TimedOut),
+            // The node on which we were waiting has failed, so queue on the lowest node that is left.
+            Phase::WaitingOnFirst | Phase::WaitingOnBusy if self.held.is_empty() => self.wait_on_first(),
+            Phase::WaitingOnBusy => self.acquire_first(),
+            Phase::TryingFirst if is_busy => self.start_round(Phase::Requeueing, Command::Release, self.held),
+            Phase::WaitingOnFirst | Phase::TryingFirst | Phase::WaitingOnHome => self.acquire_others(),
             Phase::TryingOthers => self.back_off(),
-            Phase::BackingOff | Phase::WaitingInOrder => self.wait_in_order(),
+            Phase::BackingOff | Phase::WaitingInOrder => match self.busy.lowest() {
+                Some(busy) => self.yield_nodes(busy),
+                None => self.wait_in_order(),
+            },
+            Phase::Yielding(busy) => self.start_round(Phase::WaitingOnBusy, Command::Wait, NodeSet::only(busy)),
+            Phase::BackingOffForHome(home) => {
+                self.start_round(Phase::WaitingOnHome, Command::WaitBriefly, NodeSet::only(home))
+            }
             Phase::TryingRemaining => self.work(),
             Phase::Aborting(step) => self.end(step),
             Phase::RollingBack => self.release_others(),
@@ -229,6 +327,13 @@ impl Protocol {
         }
     }
 
+    /// Tries to acquire the lock on the lowest node. Without that node, the client would overtake the clients that
+    /// queue there.
+    fn acquire_first(&mut self) -> Step {
+        let first = self.live.lowest().map(NodeSet::only).unwrap_or_default();
+        self.start_round(Phase::TryingFirst, Command::Acquire, first - self.held)
+    }
+
     /// Tries to acquire the lock on all other nodes. Holding more than a bare majority lets the section survive the
     /// loss of more nodes.
     fn acquire_others(&mut self) -> Step {
@@ -245,8 +350,25 @@ impl Protocol {
             return self.work();
         }
         let Some(lowest_busy) = self.busy.lowest() else { return self.abort(Step::Pause) };
-        self.busy = NodeSet::default();
+        let yields = match self.yield_policy {
+            YieldPolicy::IfMajorityIsBusy => self.busy.len() >= self.rules.majority,
+            YieldPolicy::AfterBriefWait => false,
+            YieldPolicy::AtOnce => true,
+        };
+        if yields && !self.is_overdue && self.rules.is_enough(self.live) {
+            return self.yield_nodes(lowest_busy);
+        }
         self.start_round(Phase::BackingOff, Command::Release, self.held.above(lowest_busy))
+    }
+
+    /// Releases the lock on all nodes, in order to wait on the node `busy`. The client loses its turn anyway, so this
+    /// ends the attempt if a new attempt could use more nodes.
+    fn yield_nodes(&mut self, busy: usize) -> Step {
+        if !(self.usable - self.live).is_empty() {
+            return self.abort(Step::Reconnect);
+        }
+        (self.yield_policy, self.has_waited_for_home) = (YieldPolicy::AfterBriefWait, false);
+        self.start_round(Phase::Yielding(busy), Command::Release, self.held)
     }
 
     /// Waits for the lock on one node at a time, until enough nodes hold it. Each wait is on the next node above those
@@ -258,7 +380,7 @@ impl Protocol {
         let above = self.held.highest().map_or(self.live, |highest| self.live.above(highest));
         match above.lowest() {
             Some(node) if self.rules.is_enough(self.held | above) => {
-                self.start_round(Phase::WaitingInOrder, Command::Wait, NodeSet::only(node))
+                self.start_round(Phase::WaitingInOrder, Command::WaitBriefly, NodeSet::only(node))
             }
             _ => self.abort(Step::Pause),
         }
@@ -268,11 +390,22 @@ impl Protocol {
         if !self.rules.is_enough(self.held) {
             return self.abort(Step::Pause);
         }
-        self.phase = Phase::Working;
+        // Clients that have yielded may be queueing on the home. Each of them holds it only until it finds the lowest
+        // node busy, so wait for them instead of running the closure on another node, which may be read-only.
+        if let Some(home) = self.home.filter(|home| self.busy.contains(*home))
+            && !self.has_waited_for_home
+            && !self.is_overdue
+        {
+            self.has_waited_for_home = true;
+            return self.start_round(Phase::BackingOffForHome(home), Command::Release, self.held.above(home));
+        }
+        // Clear the state of the acquisition, so that the model checker has fewer states to tell apart.
+        *self = Self { phase: Phase::Working, live: self.live, held: self.held, ..Self::new(self.rules) };
         Step::Work
     }
 
-    fn abort(&mut self, step: Step) -> Step {
+    /// Ends the attempt without a section. Releases the lock on all nodes, and then returns `step`.
+    pub fn abort(&mut self, step: Step) -> Step {
         self.start_round(Phase::Aborting(step), Command::Release, self.held)
     }
 
@@ -303,6 +436,7 @@ impl Protocol {
     fn start_round(&mut self, phase: Phase, command: Command, nodes: NodeSet) -> Step {
         self.phase = phase;
         self.pending = nodes;
+        self.busy = NodeSet::default();
         if nodes.is_empty() { self.next_step() } else { Step::Send(command, nodes) }
     }
 }

@@ -282,6 +282,7 @@ where
             Command::Connect => self.connect(),
             Command::Acquire => self.acquire_now(),
             Command::Wait => self.acquire(self.shared.deadline.remaining()),
+            Command::WaitBriefly => self.acquire(Timeout::After(self.shared.deadline.at_most(self.node.answer_within))),
             Command::Release => self.release(),
         }
     }

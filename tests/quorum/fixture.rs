@@ -29,6 +29,12 @@ pub const ANSWER_WITHIN: Duration = Duration::from_secs(8);
 /// by a third of the limit, so this value allows a delay of [`ANSWER_WITHIN`].
 pub const SHORT_IDLE_LIMIT: Duration = ANSWER_WITHIN.saturating_mul(3);
 
+/// A guard removes a node that is silent for two thirds of the idle limit. This value is long enough that a healthy
+/// node is not removed on a busy machine.
+pub const IDLE_LIMIT: Duration = Duration::from_secs(12);
+
+pub const REFUSING_ADDRESS: &str = "root@127.0.0.1:1/test";
+
 pub type TestQuorum = Quorum<Manager>;
 
 /// Returns the three servers that all tests share. A test must not stop, kill or reconfigure them.
@@ -92,7 +98,12 @@ pub fn unheld_lock() -> NamedLock {
 
 /// Acquires the lock on the first node only, and returns the holding connection. Sections will wait on that node.
 pub fn hold_on_first_node(servers: &[Server; 3], name: &str) -> DbConnection {
-    let mut conn = connect_to(&servers[0]);
+    hold_on(&servers[0], name)
+}
+
+/// Acquires the lock on one server, and returns the holding connection.
+pub fn hold_on(server: &Server, name: &str) -> DbConnection {
+    let mut conn = connect_to(server);
     assert_eq!(get_lock(&mut conn, name, 0), Some(1), "{name} is free at first");
     conn
 }
@@ -123,6 +134,12 @@ pub fn waits_for_lock(server: &Server, session: u64) -> bool {
     let list = process_list();
     let waits = format!("SELECT COUNT(*) AS number FROM {list} WHERE STATE = 'User lock' AND ID = {session}");
     number(&mut connect_to(server), &waits) == Some(1)
+}
+
+/// Returns the number of sessions on the server that wait for any named lock.
+pub fn waiters(server: &Server) -> usize {
+    let waits = format!("SELECT COUNT(*) AS number FROM {} WHERE STATE = 'User lock'", process_list());
+    number(&mut connect_to(server), &waits).expect("a count") as usize
 }
 
 /// Acquires and releases a lock repeatedly, until all three nodes are members and the release succeeds.

@@ -9,6 +9,7 @@ mod home;
 mod members;
 mod nodes;
 mod refused;
+mod rivals;
 mod sections;
 mod storm;
 mod untested_checkouts;

@@ -16,10 +16,6 @@ use testkit::{
 
 use crate::{checkouts::CheckoutLog, fixture::*};
 
-/// A guard removes a node that is silent for two thirds of the idle limit. This value is long enough that a healthy
-/// node is not removed on a busy machine.
-const IDLE_LIMIT: Duration = Duration::from_secs(12);
-
 /// Opens the pool's first connection and sets its `wait_timeout` to [`IDLE_LIMIT`]. A guard then checks that session
 /// three times per `IDLE_LIMIT`, even if the lock's idle limit is much longer. Later connections keep the server's
 /// default.

@@ -22,8 +22,6 @@ use crate::{checkouts::CheckoutLog, fixture::*};
 
 type Outcome<T = ()> = Result<T, QuorumError>;
 
-const REFUSING_ADDRESS: &str = "root@127.0.0.1:1/test";
-
 /// A response time limit that is longer than a section on healthy nodes takes, even on a busy machine. A test can
 /// therefore tell from the elapsed time whether the quorum waited for a failed node.
 const LONG_ANSWER_WITHIN: Duration = Duration::from_secs(12);

@@ -131,17 +131,12 @@ fn a_timeout_error_reports_the_holder_on_each_node() {
 #[test]
 fn with_two_busy_nodes_try_run_releases_the_first_node_and_acquire_waits_for_the_second() {
     let (quorum, name) = (quorum(), unique_name("minority"));
-    let [mut second, _third] = [1, 2].map(|node| {
-        let mut conn = connect_to(&servers()[node]);
-        assert_eq!(get_lock(&mut conn, &name, 0), Some(1));
-        conn
-    });
+    let [mut second, _third] = [1, 2].map(|node| hold_on(&servers()[node], &name));
     assert_eq!(quorum.try_run(&lock(&name), |_| Outcome::Ok(())).unwrap(), None);
     assert_eq!(holders(servers(), &name)[0], None);
     thread::scope(|scope| {
         let section = scope.spawn(|| quorum.acquire(&lock(&name)).unwrap().nodes() == ["a", "b"]);
-        let waits = format!("SELECT COUNT(*) AS number FROM {} WHERE STATE = 'User lock'", process_list());
-        wait_until("the wait on the second node", || number(&mut second, &waits) > Some(0));
+        wait_until("the wait on the second node", || waiters(&servers()[1]) > 0);
         release_lock(&mut second, &name);
         assert!(section.join().unwrap());
     });

@@ -164,6 +164,16 @@ impl Process {
 }
 
 impl Link {
+    /// Returns whether the pending command waits for the lock.
+    pub fn is_waiting(&self) -> bool {
+        matches!(self.command, Pending::Command(Command::Wait | Command::WaitBriefly))
+    }
+
+    /// Returns whether the pending command requests the lock, with or without waiting.
+    pub fn is_acquiring(&self) -> bool {
+        self.is_waiting() || self.command == Pending::Command(Command::Acquire)
+    }
+
     /// Encodes the session and the pending command in 8 bits. The code is unique as long as there are few servers.
     pub fn code(&self) -> u64 {
         let session = match self.session {
@@ -174,8 +184,8 @@ impl Link {
         let command = match self.command {
             Pending::Nothing => 0,
             Pending::Command(command) => 1 + command as u64,
-            Pending::Response(response) => 5 + response as u64,
-            Pending::Holds(sent) => 8 + u64::from(sent),
+            Pending::Response(response) => 6 + response as u64,
+            Pending::Holds(sent) => 9 + u64::from(sent),
         };
         session << 4 | command
     }

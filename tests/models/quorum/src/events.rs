@@ -25,6 +25,7 @@ pub enum ClientEvent {
     Execute(Command, usize),
     Receive(Response, usize),
     DeadlinePasses(usize),
+    Delay(Delay),
     /// The client treats the node as failed, and detaches the session on that node. This event counts as a fault if the
     /// session is alive, or if the connection attempt could have succeeded.
     FailNode(usize),
@@ -44,6 +45,15 @@ pub enum ClientEvent {
     Die,
     /// Happens only with `Flaw::JoinsAtTheEnd`.
     JoinAtTheEnd(usize),
+}
+
+/// An effect of the passing of time. `Scenario::delays` limits the number of these events.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Delay {
+    BriefWaitExpires(usize),
+    LongWait,
+    /// The deadline passes, but the pending commands may still succeed.
+    Overdue,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -113,7 +123,9 @@ impl Scenario {
             ClientEvent::Receive(response, node) => state.receive(self, client, node, response),
             ClientEvent::DeadlinePasses(node) => {
                 state.clients[client].links[node].command = Pending::Response(Response::Busy);
+                state.clients[client].protocol.on_deadline();
             }
+            ClientEvent::Delay(delay) => self.apply_delay(state, client, delay),
             ClientEvent::FailNode(node) => state.fail_node(self, client, node),
             ClientEvent::Join(node) => state.join(client, node),
             ClientEvent::FallSilent(node) => state.fall_silent(client, node),
@@ -127,9 +139,25 @@ impl Scenario {
         }
     }
 
+    fn apply_delay(&self, state: &mut State, client: Client, delay: Delay) {
+        state.delays_left -= 1;
+        match delay {
+            Delay::BriefWaitExpires(node) => {
+                state.clients[client].links[node].command = Pending::Response(Response::Busy)
+            }
+            Delay::LongWait => {
+                let process = &state.clients[client];
+                let usable = process.nodes().filter(|node| !self.is_unreachable(state, process.links[*node])).collect();
+                state.clients[client].protocol.on_long_wait(usable);
+            }
+            Delay::Overdue => state.clients[client].protocol.on_deadline(),
+        }
+    }
+
     fn client_events(&self, state: &State, client: &Process, emit: &mut impl FnMut(ClientEvent)) {
         match client.stage {
             Stage::Paused if client.attempts_left > 0 => emit(ClientEvent::Start),
+            Stage::Acquiring if self.deadlines && state.delays_left > 0 => emit(ClientEvent::Delay(Delay::Overdue)),
             Stage::Working => {
                 emit(ClientEvent::Finish(None));
                 if self.roll_back {
@@ -158,11 +186,13 @@ impl Scenario {
             Pending::Holds(sent) => emit(ClientEvent::ReceivePing(sent, node)),
             _ => {}
         }
-        if self.deadlines
-            && link.command == Pending::Command(Command::Wait)
-            && matches!(link.session, Session::Alive(_))
-        {
+        let is_waiting = link.is_waiting() && matches!(link.session, Session::Alive(_));
+        if is_waiting && self.deadlines {
             emit(ClientEvent::DeadlinePasses(node));
+        }
+        if is_waiting && state.delays_left > 0 {
+            let is_brief = link.command == Pending::Command(Command::WaitBriefly);
+            emit(ClientEvent::Delay(if is_brief { Delay::BriefWaitExpires(node) } else { Delay::LongWait }));
         }
         if may_fail_node(process, node) && (is_unusable(self, state, link) || self.may_fault(state, Fault::Silence)) {
             emit(ClientEvent::FailNode(node));
@@ -218,11 +248,11 @@ impl Scenario {
         }
     }
 
-    /// Returns whether the server can execute the command now. A `Wait` is executed only once the lock is free.
+    /// Returns whether the server can execute the command now. A wait is executed only once the lock is free.
     fn is_executable(&self, state: &State, client: Client, link: Link, command: Command) -> bool {
         match (command, link.session) {
             (Command::Connect, _) => !is_unusable(self, state, link),
-            (Command::Wait, Session::Alive(server)) => state.hosts[server].owner.is_none(),
+            (Command::Wait | Command::WaitBriefly, Session::Alive(server)) => state.hosts[server].owner.is_none(),
             (_, Session::Alive(_)) => true,
             (Command::Release, Session::Dead) if self.has(Flaw::ReleaseOfAnyLock) => {
                 let owner = state.hosts[state.server_of(link.name)].owner;

@@ -2,7 +2,6 @@
 
 use crate::{
     client::{End, Pending, Session, Stage},
-    quorum::protocol::Command,
     scenario::{Client, Flaw, Scenario, Server},
     server::{Host, Owner},
     state::State,
@@ -38,9 +37,8 @@ impl State {
     /// still acquire the lock later.
     pub fn detach(&mut self, client: Client, node: usize) {
         let link = &mut self.clients[client].links[node];
-        let may_still_acquire = matches!(link.command, Pending::Command(Command::Acquire | Command::Wait));
         if let Session::Alive(server) = link.session {
-            self.hosts[server].detach(client, may_still_acquire);
+            self.hosts[server].detach(client, link.is_acquiring());
         }
         (link.session, link.command) = (Session::None, Pending::Nothing);
     }

@@ -64,7 +64,8 @@ fn retrying_a_failed_node_in_the_same_attempt_deadlocks() {
     let flaw = Some(Flaw::SkippedComesLast);
     for claim in [NO_DEADLOCK, EVERYBODY_ENDS] {
         refute(claim, Scenario { flaw, faults: 2, kinds: &[Crash, Silence], ..Scenario::new(2, 3) });
-        refute(claim, Scenario { flaw, faults: 1, required: Some(0), ..Scenario::new(2, 3) });
+        // On three nodes, the client that holds the required node would find a majority busy, and yield.
+        refute(claim, Scenario { flaw, faults: 1, required: Some(0), ..Scenario::new(2, 4) });
     }
 }
 

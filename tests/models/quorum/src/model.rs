@@ -16,6 +16,7 @@ mod nodes;
 mod proofs;
 mod properties;
 mod quorum;
+mod rounds;
 mod scenario;
 mod section;
 mod server;

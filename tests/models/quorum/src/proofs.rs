@@ -67,6 +67,22 @@ fn three_clients_exclude_each_other() {
 }
 
 #[test]
+fn clients_that_yield_or_reconnect_exclude_each_other_and_finish() {
+    prove(Scenario { faults: 2, delays: 2, attempts: 2, kinds: &[Crash, Kill], ..Scenario::new(2, 3) });
+    prove(Scenario { faults: 2, delays: 1, deadlines: true, kinds: &[Kill, Silence], ..Scenario::new(2, 3) });
+    prove(Scenario { faults: 1, delays: 2, joins: 1, kinds: &[Kill, Silence], ..Scenario::new(2, 3) });
+    prove(Scenario { faults: 1, delays: 2, required: Some(1), ..Scenario::new(2, 3) });
+}
+
+#[test]
+fn clients_that_wait_for_a_busy_home_exclude_each_other_and_finish() {
+    for home in [1, 2].map(Some) {
+        prove(Scenario { home, faults: 2, delays: 1, ..Scenario::new(2, 3) });
+    }
+    prove(Scenario { home: Some(1), faults: 1, delays: 1, kinds: &[Kill, Silence], ..Scenario::new(3, 3) });
+}
+
+#[test]
 fn a_candidate_safely_becomes_a_member_once_a_majority_has_confirmed() {
     prove(Scenario { faults: 2, joins: 1, ..Scenario::new(2, 3) });
     prove(Scenario { faults: 2, kinds: &[Kill, Silence], joins: 2, ..Scenario::new(2, 3) });

@@ -19,6 +19,8 @@ pub const ONE_WITH_REQUIRED: &str = "of the sections whose session with the requ
 pub const NOTHING_HELD: &str = "a client that has ended, or pauses, owns no lock and awaits no response";
 pub const HELD_IS_OWNED: &str = "what a client counts as held is owned by its session, unless that is dead";
 pub const FAILED_NODE_STAYS_EXCLUDED: &str = "a node that was out is not used again in the attempt";
+pub const WAITER_OWNS_NOTHING: &str = "a client owns no lock while it waits, unless the wait is brief";
+/// A cycle of brief waits counts as a deadlock too, although those waits would expire.
 pub const NO_DEADLOCK: &str = "clients don't deadlock";
 pub const EVERYBODY_ENDS: &str = "every client ends";
 pub const EVERYBODY_OK: &str = "without a fault, every client ends as Ok";
@@ -29,7 +31,8 @@ impl Scenario {
     ///
     /// Stateright detects a violation of an `eventually` property only in the final state of a run. That is enough
     /// here, because both such properties stay true once they are true, and an infinite run ends up doing nothing
-    /// but pings.
+    /// but pings. Clients can't yield forever, because a scenario limits its delays, and `rounds.rs` shows that an
+    /// attempt has a bounded number of rounds between two delays.
     pub fn claims(&self) -> Vec<Claim> {
         let mut claims = vec![
             Claim::always(NO_OVERLAP, |_, state| {
@@ -42,6 +45,9 @@ impl Scenario {
             Claim::always(NOTHING_HELD, |_, state| state.client_indices().all(|client| is_clean(state, client))),
             Claim::always(HELD_IS_OWNED, |_, state| state.client_indices().all(|client| owns_held(state, client))),
             Claim::always(FAILED_NODE_STAYS_EXCLUDED, |_, state| state.clients.iter().all(acquires_have_sessions)),
+            Claim::always(WAITER_OWNS_NOTHING, |_, state| {
+                !state.client_indices().any(|client| blocks_a_node(state, client))
+            }),
             Claim::always(NO_DEADLOCK, |_, state| state.client_indices().all(|client| !is_in_deadlock(state, client))),
             Claim::eventually(EVERYBODY_ENDS, |_, state| state.is_over()),
         ];
@@ -75,6 +81,9 @@ impl Scenario {
                 .push(Claim::sometimes("a section ends as Ok with a node that joined in it", |_, state| {
                     any(state, |client| is_ok(client) && client.has_joined)
                 }));
+        }
+        if self.delays > 0 {
+            reachability_checks.push(Claim::sometimes("a client yields", |_, state| any(state, has_yielded)));
         }
         if self.is_contended() {
             reachability_checks.push(Claim::sometimes("a client waits while it holds a lower node", |_, state| {
@@ -134,8 +143,7 @@ impl State {
 
     /// Returns the owner of the lock that the client is waiting for. A client waits on at most one node at a time.
     fn waits_for(&self, client: Client) -> Option<Owner> {
-        let waits = |link: &&Link| link.command == Pending::Command(Command::Wait);
-        match self.clients[client].links.iter().find(waits)?.session {
+        match self.clients[client].links.iter().find(|link| link.is_waiting())?.session {
             Session::Alive(server) => self.hosts[server].owner,
             Session::None | Session::Dead => None,
         }
@@ -194,10 +202,21 @@ fn owns_held(state: &State, client: Client) -> bool {
 }
 
 fn acquires_have_sessions(client: &Process) -> bool {
-    client.links.iter().all(|link| match link.command {
-        Pending::Command(Command::Acquire | Command::Wait) => link.session != Session::None,
-        _ => true,
-    })
+    client.links.iter().all(|link| !link.is_acquiring() || link.session != Session::None)
+}
+
+/// Returns the node on which the client waits until its deadline.
+fn queues_on(client: &Process) -> Option<usize> {
+    client.links.iter().position(|link| link.command == Pending::Command(Command::Wait))
+}
+
+fn blocks_a_node(state: &State, client: Client) -> bool {
+    queues_on(&state.clients[client]).is_some() && state.hosts.iter().any(|host| host.is_owned_by(client))
+}
+
+/// Returns whether the client queues on a higher node, although it has a session on its first node.
+fn has_yielded(client: &Process) -> bool {
+    queues_on(client) > Some(0) && client.links[0].session != Session::None
 }
 
 fn is_in_deadlock(state: &State, client: Client) -> bool {
@@ -219,8 +238,7 @@ fn backs_off(client: &Process) -> bool {
 }
 
 fn waits_holding(client: &Process) -> bool {
-    client.links.iter().any(|link| link.command == Pending::Command(Command::Wait))
-        && !client.protocol.held().is_empty()
+    client.links.iter().any(Link::is_waiting) && !client.protocol.held().is_empty()
 }
 
 /// Returns whether the client is releasing its lowest node while another node's response is still pending.

@@ -15,6 +15,8 @@ pub struct Scenario {
     pub clients: Vec<Vec<Server>>,
     /// The node that every majority must include. The value is an index into each client's list of nodes.
     pub required: Option<usize>,
+    /// The node on which the closures should run, also as an index into each client's list of nodes.
+    pub home: Option<usize>,
     /// The maximum number of attempts per client.
     pub attempts: u8,
     /// The maximum number of faults in a run. Each fault is one of `kinds`, and may happen at any moment.
@@ -22,6 +24,9 @@ pub struct Scenario {
     pub kinds: &'static [Fault],
     /// The maximum number of attempts to acquire another node during a section. All clients share this limit.
     pub joins: u8,
+    /// The maximum number of delays in a run. A delay makes a brief wait expire, or makes a wait count as long. With
+    /// `deadlines`, it may also make a client's deadline pass in any round.
+    pub delays: u8,
     /// Whether a wait for the lock may time out, which can then happen at any moment.
     pub deadlines: bool,
     /// Whether a releasing client may, at any moment, stop waiting for responses that it doesn't need.
@@ -92,10 +97,12 @@ impl Scenario {
         Self {
             clients,
             required: None,
+            home: None,
             attempts: 1,
             faults: 0,
             kinds: DEFAULT_FAULTS,
             joins: 0,
+            delays: 0,
             deadlines: false,
             skip_responses: false,
             roll_back: false,

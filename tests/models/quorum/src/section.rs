@@ -5,7 +5,7 @@ use crate::{
     quorum::{
         membership::Membership,
         node_set::NodeSet,
-        protocol::{Command, Response},
+        protocol::{Command, Response, Step},
     },
     scenario::{Client, Flaw, Scenario},
     state::State,
@@ -13,8 +13,15 @@ use crate::{
 
 impl State {
     /// Starts the closure. A node that granted the lock does not become a member if its session has since been
-    /// detached.
+    /// detached. If that leaves too few members, the attempt ends instead.
     pub fn begin_section(&mut self, scenario: &Scenario, client: Client) {
+        let process = &mut self.clients[client];
+        let held = process.protocol.held();
+        let members: NodeSet = held.iter().filter(|node| process.links[*node].session != Session::None).collect();
+        if members != held && !scenario.rules(client).is_enough(members) {
+            let step = process.protocol.abort(Step::Pause);
+            return self.run_step(scenario, client, step);
+        }
         for other in 0..self.clients.len() {
             if self.clients[other].stage == Stage::Working {
                 self.clients[other].overlapped |= 1 << client;
@@ -22,8 +29,6 @@ impl State {
             }
         }
         let process = &mut self.clients[client];
-        let held = process.protocol.held();
-        let members: NodeSet = held.iter().filter(|node| process.links[*node].session != Session::None).collect();
         process.membership = Some(Membership::new(scenario.rules(client), members));
         process.stage = Stage::Working;
         for (node, link) in process.links.iter_mut().enumerate() {

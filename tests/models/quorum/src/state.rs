@@ -14,6 +14,7 @@ pub struct State {
     pub clients: Vec<Process>,
     pub faults_left: u8,
     pub joins_left: u8,
+    pub delays_left: u8,
     pub swapped: Option<Server>,
 }
 
@@ -25,6 +26,7 @@ impl State {
             clients: (0..scenario.clients.len()).map(|client| Process::new(scenario, client)).collect(),
             faults_left: scenario.faults,
             joins_left: scenario.joins,
+            delays_left: scenario.delays,
             swapped: None,
         }
     }

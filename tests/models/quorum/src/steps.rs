@@ -17,6 +17,7 @@ impl State {
         process.attempts_left -= 1;
         process.stage = Stage::Acquiring;
         let step = process.protocol.start();
+        process.protocol.set_home(scenario.home);
         self.run_step(scenario, client, step);
     }
 
@@ -90,7 +91,7 @@ impl State {
                     self.clients[client].links[node].command = Pending::Command(command);
                 }
             }
-            Step::Pause => self.end(scenario, client, Stage::Paused),
+            Step::Pause | Step::Reconnect => self.end(scenario, client, Stage::Paused),
             Step::Work => self.begin_section(scenario, client),
             Step::TimedOut => self.end(scenario, client, Stage::Ended(End::TimedOut)),
             Step::Ended(was_held) if was_held || scenario.has(Flaw::DecidedAtGrant) => {
