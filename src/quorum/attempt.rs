@@ -108,7 +108,6 @@ where
         loop {
             step = match step {
                 Step::Send(command, nodes) => {
-                    let sent_at = Instant::now();
                     let next = self.send(command, nodes);
                     if command == Command::Connect {
                         self.refuse_same_server()?;
@@ -118,10 +117,6 @@ where
                         let configured = self.quorum.home.filter(|home| self.records[*home].server_info.is_some());
                         let writable = self.records.iter().position(NodeRecord::is_writable);
                         self.protocol.set_home(configured.or(writable));
-                    }
-                    if command == Command::Wait && sent_at.elapsed() >= LONG_WAIT.min(self.quorum.answer_within) {
-                        let is_usable = |node: &usize| self.quorum.nodes[*node].check_usable().is_ok();
-                        self.protocol.on_long_wait(self.all_nodes().iter().filter(is_usable).collect());
                     }
                     next
                 }
@@ -377,6 +372,7 @@ where
     /// Passes the workers' replies to the protocol until it returns its next step. A node that does not reply in time
     /// counts as failed.
     fn collect_replies(&mut self, command: Command) -> Step {
+        let sent_at = Instant::now();
         let mut uses_grace_period = command == Command::Release;
         loop {
             // There are two reasons to wake up before the replies are due. While waiting for the lock, we check
@@ -388,9 +384,7 @@ where
             };
             let until = [self.workers.earliest_due(), wake_at].into_iter().flatten().min();
             let reply = self.workers.next_reply(until);
-            if self.shared.deadline.has_passed() {
-                self.protocol.on_deadline();
-            }
+            self.report_elapsed_time(command, sent_at);
             let step = match reply {
                 Some((node, reply)) => {
                     uses_grace_period = command == Command::Release;
@@ -411,6 +405,17 @@ where
             if let Some(step) = step {
                 return step;
             }
+        }
+    }
+
+    /// Reports a passed deadline or a long wait to the protocol, which has no clock.
+    fn report_elapsed_time(&mut self, command: Command, sent_at: Instant) {
+        if self.shared.deadline.has_passed() {
+            self.protocol.on_deadline();
+        }
+        if command == Command::Wait && sent_at.elapsed() >= LONG_WAIT.min(self.quorum.answer_within) {
+            let is_usable = |node: &usize| self.quorum.nodes[*node].check_usable().is_ok();
+            self.protocol.on_long_wait(self.all_nodes().iter().filter(is_usable).collect());
         }
     }
 

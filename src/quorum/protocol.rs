@@ -6,8 +6,8 @@
 //! The protocol runs in *rounds*. A round sends one command to a set of nodes at once. The next round starts when each
 //! of those nodes has responded or has been reported as [`Failed`](Response::Failed).
 //!
-//! Nodes are numbered in order of name, so all clients agree on which node is lower. A client never waits for a node
-//! while it holds the lock on a higher node. This rule prevents deadlocks between clients.
+//! Nodes are numbered in order of name, so all clients agree on which node is lower. The protocol never waits for a
+//! node while it holds the lock on a higher node. This rule prevents deadlocks between clients.
 //!
 //! A waiting client may be granted a node that the lock's holder has lost. The holder needs that node back to survive
 //! the next fault, so a client waits only [briefly](Command::WaitBriefly) while it holds any node. For a longer wait,
@@ -119,11 +119,12 @@ pub struct Protocol {
 enum YieldPolicy {
     /// The initial policy. A busy minority is often about to be released, and a brief wait keeps the client's turn.
     IfMajorityIsBusy,
-    /// The client has just yielded. If it yielded again at once, the clients in the queues of two nodes could keep
+    /// The client has yielded. If it yielded again at once, the clients in the queues of two nodes could keep
     /// swapping those nodes.
     AfterBriefWait,
-    /// The client has yielded, and has then had a long wait, so a brief wait would probably expire. Meanwhile, it would
-    /// keep the lowest node from the clients that are ahead of it on the busy node, and they could starve.
+    /// The client has yielded, and its wait on the busy node was long, so a brief wait would probably expire.
+    /// Meanwhile, it would keep the lowest node from the clients that are ahead of it on the busy node, and they
+    /// could starve.
     AtOnce,
 }
 
@@ -203,10 +204,10 @@ impl Protocol {
         self.home = home;
     }
 
-    /// Records that a [`Command::Wait`] has taken long. `usable` are the nodes that a new attempt could connect to.
+    /// Records that the pending [`Command::Wait`] is long. `usable` are the nodes that a new attempt could connect to.
     pub fn on_long_wait(&mut self, usable: NodeSet) {
         self.usable = usable;
-        if self.yield_policy == YieldPolicy::AfterBriefWait {
+        if self.phase == Phase::WaitingOnBusy {
             self.yield_policy = YieldPolicy::AtOnce;
         }
     }

@@ -235,7 +235,11 @@ where
             self.connect();
             drop(connecting);
         }
-        if matches!(self.state, ConnectionState::Connected(_)) && matches!(self.acquire_now(), Reply::Granted) {
+        // Queue for the lock, because waiting clients can pass it from one to the next, so that it is never free. This
+        // can't cause a deadlock, since the section does not wait for this worker. A lost section has no use for the
+        // node.
+        let timeout = Timeout::After(if self.shared.members.is_lost() { Duration::ZERO } else { self.check_interval });
+        if matches!(self.state, ConnectionState::Connected(_)) && matches!(self.acquire(timeout), Reply::Granted) {
             self.shared.members.add_candidate(self.id);
         }
     }
@@ -280,7 +284,7 @@ where
     fn execute(&mut self, command: Command) -> Reply<M> {
         match command {
             Command::Connect => self.connect(),
-            Command::Acquire => self.acquire_now(),
+            Command::Acquire => self.acquire(Timeout::After(Duration::ZERO)),
             Command::Wait => self.acquire(self.shared.deadline.remaining()),
             Command::WaitBriefly => self.acquire(Timeout::After(self.shared.deadline.at_most(self.node.answer_within))),
             Command::Release => self.release(),
@@ -333,10 +337,6 @@ where
         self.last_activity = Instant::now();
         self.state = ConnectionState::Connected(conn);
         Reply::Connected(server_info)
-    }
-
-    fn acquire_now(&mut self) -> Reply<M> {
-        self.acquire(Timeout::After(Duration::ZERO))
     }
 
     fn acquire(&mut self, timeout: Timeout) -> Reply<M> {

@@ -42,13 +42,15 @@ fn a_rival_that_is_granted_two_nodes_at_different_times_does_not_enter() {
     assert_guard_survives(&[KillHolder(0), Restart(0), KillHolder(1)], NEVER);
 }
 
-/// Injects `faults` one after another, while two rivals wait with `timeout`. The holder must regain all nodes after
-/// each fault. The rivals must enter only after its release, with the first node as their home.
+/// Injects `faults` one after another, while two rivals wait for about `timeout`. The holder must regain all nodes
+/// after each fault. The rivals must enter only after its release, with the first node as their home.
 fn assert_guard_survives(faults: &[Fault], timeout: Duration) {
     let (mut servers, name) = (start_three_servers(), unique_name("rivals"));
     let guard = quorum_of(&servers).acquire(&lock(&name).idle_limit(IDLE_LIMIT)).unwrap();
     let quorums = [(); 2].map(|()| quorum_of(&servers));
-    let rivals = quorums.clone().map(|quorum| spawn_rival(quorum, lock(&name).timeout(timeout)));
+    // If both timeouts expired together, the holder could regain a node just because nobody is waiting at that moment.
+    let timeouts = [timeout, timeout.mul_f64(1.37)];
+    let rivals = [0, 1].map(|rival| spawn_rival(quorums[rival].clone(), lock(&name).timeout(timeouts[rival])));
     wait_until("the rivals to wait", || waiters(&servers[0]) == rivals.len());
     for fault in faults {
         match *fault {
@@ -90,6 +92,20 @@ fn a_guard_regains_a_node_from_a_rival_that_cannot_reach_the_first_node() {
     assert!(!rival.is_finished(), "the rival has entered");
     guard.release().expect("the guard has all nodes");
     assert_eq!(rival.join().unwrap(), "b");
+}
+
+/// Many rivals can pass a node from one to the next, so that the node is never free for a guard that does not queue.
+#[test]
+fn a_guard_queues_for_a_node_that_it_lacks() {
+    let (pools, name) = (urls(servers()).map(pool_to), unique_name("queueing"));
+    let (session, mut third) = (first_session(&pools[2]), hold_on(&servers()[2], &name));
+    let quorum = builder_for_pools(&pools).answer_within(PATIENCE).build().unwrap();
+    let guard = quorum.acquire(&lock(&name).idle_limit(IDLE_LIMIT)).unwrap();
+    wait_until("the guard to queue", || waits_for_lock(&servers()[2], session));
+    release_lock(&mut third, &name);
+    wait_until("the node to count", || guard.nodes() == NAMES);
+    guard.release().unwrap();
+    assert_free(servers(), &name);
 }
 
 /// The rivals that have yielded queue on the second node, and each of them holds that node for a moment. A section that
