@@ -267,6 +267,7 @@ type Turn = line::Turn<LockName, Infallible>;
 ///   code and the quorum exclude each other only on that server.
 /// * If a client's machine vanishes while it holds the lock, a server may keep the lock held until the idle limit has
 ///   passed. If that server is the first node, where all clients queue, the other clients must wait that long.
+///   If only their home stays busy, each section waits up to `answer_within` before it chooses another home.
 /// * If the closure leaves its connection unused for the idle limit, the session on the home loses the lock. Wrap long
 ///   computations in [`keep_alive_while`](crate::NamedLockExt::keep_alive_while).
 /// * The API is blocking, and each section uses one thread per node. In an async service, call it inside
