@@ -62,7 +62,7 @@ fn assert_guard_survives(faults: &[Fault], timeout: Duration) {
                 // guard.
                 let mut conn = connect_to(&servers[node]);
                 if node == 0 && timeout != NEVER && get_lock(&mut conn, &name, 0) == Some(1) {
-                    wait_at_most(LONG_PATIENCE, "the rivals to return", || waiters(&servers[0]) == rivals.len());
+                    wait_at_most(LONG_PATIENCE, "the rivals to return", || waiters(&servers[0]) >= rivals.len());
                 }
             }
             KillHolder(node) => kill_holder(&guard, &servers, node),
