@@ -38,8 +38,8 @@ where
     /// or that a node is still reachable while the section waits there. So make each pool larger than the number of
     /// different locks that this process waits for or holds at the same time.
     ///
-    /// Allow a spare connection too. If a section ends while it is waiting to regain this node from another session,
-    /// that wait keeps its connection for up to a third of the idle limit.
+    /// If a section ends while it is waiting to regain this node from another session, that wait keeps its
+    /// connection for up to a third of the idle limit.
     ///
     /// During an outage, r2d2 pauses between its attempts to connect. A pause lasts up to half of the pool's
     /// `connection_timeout`, so up to 15 seconds by default. Shorten `connection_timeout` if you want a recovered

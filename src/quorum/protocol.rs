@@ -149,7 +149,7 @@ enum Phase {
     /// Trying to acquire the lock on the lowest node without waiting, after the busy node has granted it.
     TryingFirst,
     /// Releasing the lock in order to queue on the lowest node again, because another client holds that node.
-    Requeueing,
+    Requeuing,
     /// Releasing the lock on the nodes above this busy home, so that the wait for the home can't cause a deadlock.
     BackingOffForHome(usize),
     /// Waiting briefly for the lock on the home.
@@ -268,7 +268,7 @@ impl Protocol {
             (
                 Phase::BackingOff
                 | Phase::Yielding(_)
-                | Phase::Requeueing
+                | Phase::Requeuing
                 | Phase::BackingOffForHome(_)
                 | Phase::Aborting(_),
                 _,
@@ -293,13 +293,13 @@ impl Protocol {
     fn next_step(&mut self) -> Step {
         let is_busy = !self.busy.is_empty();
         match self.phase {
-            Phase::Connecting | Phase::Requeueing => self.wait_on_first(),
+            Phase::Connecting | Phase::Requeuing => self.wait_on_first(),
             Phase::WaitingOnFirst | Phase::WaitingOnBusy if is_busy => self.abort(Step::TimedOut),
             Phase::WaitingInOrder | Phase::TryingFirst if is_busy && self.is_overdue => self.abort(Step::TimedOut),
             // The node on which we were waiting has failed, so queue on the lowest node that is left.
             Phase::WaitingOnFirst | Phase::WaitingOnBusy if self.held.is_empty() => self.wait_on_first(),
             Phase::WaitingOnBusy => self.acquire_first(),
-            Phase::TryingFirst if is_busy => self.start_round(Phase::Requeueing, Command::Release, self.held),
+            Phase::TryingFirst if is_busy => self.start_round(Phase::Requeuing, Command::Release, self.held),
             Phase::WaitingOnFirst | Phase::TryingFirst | Phase::WaitingOnHome => self.acquire_others(),
             Phase::TryingOthers => self.back_off(),
             Phase::BackingOff | Phase::WaitingInOrder => match self.busy.lowest() {
