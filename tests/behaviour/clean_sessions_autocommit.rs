@@ -263,7 +263,8 @@ fn without_autocommit_a_transaction_around_only_the_write_loses_updates() {
 fn a_raw_commit_between_the_release_and_check_in_loses_updates() {
     static READS: AtomicU32 = AtomicU32::new(0);
     let counter = count_to_four(builder(), |conn, name| {
-        switch_off(conn)?;
+        // With `innodb_snapshot_isolation`, which is on by default in MariaDB 11.8, the stale write fails instead.
+        conn.batch_execute("SET /*M!100618 innodb_snapshot_isolation = 0, */ autocommit = 0")?;
         conn.with_named_lock(name, NEVER, |conn| {
             let value = read_counter(conn, name);
             READS.fetch_add(1, Ordering::Relaxed);
