@@ -21,6 +21,7 @@ mod jobs;
 mod listing;
 mod login;
 mod manual;
+mod months;
 mod option_files;
 mod outages;
 mod output;

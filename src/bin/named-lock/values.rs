@@ -5,6 +5,8 @@ use std::time::Duration;
 use diesel_named_lock::{InvalidName, LockName};
 use url::Url;
 
+use crate::output::print_stderr;
+
 /// Parses a lock name. Rewords the library's errors, because their advice is meant for Rust programmers.
 pub fn lock_name(text: &str) -> Result<LockName, String> {
     LockName::new(text).map_err(|error| match error {
@@ -34,4 +36,13 @@ pub fn duration(text: &str) -> Result<Duration, String> {
 
 pub fn positive_duration(text: &str) -> Result<Duration, String> {
     Some(duration(text)?).filter(|time| !time.is_zero()).ok_or_else(|| "must be greater than zero".to_owned())
+}
+
+/// Prints a warning if the duration `text` has the unit `M`, which is easily mistaken for minutes.
+pub fn warn_about_unit_m(option: &str, text: &str) {
+    if text.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M") {
+        print_stderr(format!(
+            "warning: {option} {text} may be longer than you intend (M is months, m is minutes); write `m` or `months`"
+        ));
+    }
 }

@@ -82,6 +82,11 @@ impl JobOptions {
         self.once_per.is_some() || self.once_for.is_some()
     }
 
+    /// Returns the period if it was probably written in months or years. [`Self::build`] warns about such a period.
+    pub fn calendar_period(&self) -> Option<Duration> {
+        self.once_per.filter(|period| is_months_or_years(*period))
+    }
+
     /// Builds the job that the options describe. Returns `None` if neither `--once-per` nor `--once-for` is given.
     pub fn build(&self, name: &LockName) -> Result<Option<SingletonJob>, Failure> {
         let job = SingletonJob::new(name)?;
@@ -101,7 +106,7 @@ impl JobOptions {
             job = job.per_database();
         }
         job.check().map_err(Failure::usage)?;
-        if let Some(period) = self.once_per.filter(|period| is_months_or_years(*period)) {
+        if let Some(period) = self.calendar_period() {
             print_stderr(format!(
                 "warning: --once-per {} is {:.2} days, and does not follow the calendar (M is months, m is minutes); \
                  to switch to calendar dates without an extra run, see docs/cli.md#calendar-dates in diesel-named-lock",

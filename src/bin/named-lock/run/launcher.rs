@@ -47,6 +47,11 @@ pub fn launch(supervise: impl FnOnce() -> Result<u8, Failure>) -> Result<u8, Fai
     Ok(status)
 }
 
+/// Returns whether a launcher has started this process as its supervisor.
+pub fn has_launcher() -> bool {
+    env::var(LAUNCHER).is_ok()
+}
+
 fn run_supervisor() -> io::Result<u8> {
     let signals = Signals::catch()?;
     let mut descendants = Descendants::from_now_on();

@@ -41,7 +41,10 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use self::attempt::{NotRun, Wait, attempt};
-pub use self::{launcher::launch, options::RunOptions};
+pub use self::{
+    launcher::{has_launcher, launch},
+    options::RunOptions,
+};
 use crate::{failure::Failure, output::print_stderr};
 
 const FIRST_BACKOFF: Duration = Duration::from_millis(100);

@@ -17,7 +17,7 @@ use super::{
     system,
     tls::{Mode, Tls},
 };
-use crate::values::duration;
+use crate::values::{duration, warn_about_unit_m};
 
 /// The TCP keepalive time. Without keepalive, a run that waits for a lock would not notice that the server's host has
 /// vanished.
@@ -64,10 +64,12 @@ impl Address {
         let mut take = |name: &str| parameters.remove(name).or_else(|| parameters.remove(&name.replace('_', "-")));
         let mode = take("ssl_mode").as_deref().map(Mode::parse).transpose()?;
         let tls = Tls { mode, ca: take("ssl_ca"), cert: take("ssl_cert"), key: take("ssl_key") };
-        let connect_timeout = match take("connect_timeout").as_deref().map(duration) {
+        let timeout_text = take("connect_timeout");
+        let connect_timeout = match timeout_text.as_deref().map(duration) {
             None | Some(Ok(Duration::ZERO)) => RESPONSE_LIMIT,
             Some(time) => time.map_err(|why| format!("`connect_timeout`: {why}"))?,
         };
+        warn_about_unit_m("connect_timeout", &timeout_text.unwrap_or_default());
 
         let host = defaults.get("host").filter(|_| !has_url).or(url.host_str()).unwrap_or_default().to_owned();
         let unix_socket = take("unix_socket");
