@@ -8,7 +8,7 @@ use std::{
 };
 
 use diesel::connection::SimpleConnection;
-use rustix::process::{Signal, kill_process};
+use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use testkit::{
     common::*,
@@ -23,6 +23,9 @@ use crate::{
 };
 
 const MANUAL: &str = include_str!("../../docs/cli.md");
+
+/// The step that does the work in the backup script of docs/cli.md.
+const DUMP_STEP: &str = r#"/srv/shop/dump | gzip >"$new""#;
 
 /// Finds the line of docs/cli.md that begins with `prefix`, and returns the rest of that line together with a temporary
 /// folder. The folder replaces `/srv/shop` in the line. It contains a link named `program`, which points to the test
@@ -66,11 +69,11 @@ struct BackupHosts {
 
 impl BackupHosts {
     fn new() -> Self {
-        Self::with_script(str::to_owned)
+        Self::with_step(DUMP_STEP)
     }
 
-    /// Like `new`, but lets `adapt` change the backup script.
-    fn with_script(adapt: impl FnOnce(&str) -> String) -> Self {
+    /// Like `new`, but the backup script runs `step` instead of [`DUMP_STEP`].
+    fn with_step(step: &str) -> Self {
         let (line, folder) = recipe("*/10 * * * * ", "dump", "dump");
         let database = database();
         init(&database, &[]);
@@ -84,10 +87,12 @@ impl BackupHosts {
             Self { line: line.replace(" report ", &format!(" {} ", database.name)), count: 3, folder, database };
 
         let script = MANUAL.split_once("```bash\n").and_then(|(_, rest)| rest.split_once("```")).expect("a script").0;
+        assert!(script.contains(DUMP_STEP));
+        let script = script.replace(DUMP_STEP, step);
         // Let a child process write the script. If this process opened the file, a child that another test is starting
         // could inherit the descriptor, and executing the script would fail with "Text file busy".
         let mut write = shell(r#"printf %s "$0" >report && chmod +x report"#);
-        write.arg(adapt(script).replace("/srv/shop", hosts.folder.path().to_str().unwrap())).current_dir(&hosts.folder);
+        write.arg(script.replace("/srv/shop", hosts.folder.path().to_str().unwrap())).current_dir(&hosts.folder);
         assert_eq!(finish(write).status, 0);
         hosts
     }
@@ -169,21 +174,18 @@ fn assert_killed_dump_leaves_no_worker(hosts: &BackupHosts, status: i32) {
     let mut host = hosts.start("DUMP_FORKS=1");
     let worker = pid(&host, "worker");
     kill_process(pid(&host, "dump"), Signal::KILL).unwrap();
-    let (ended, has_survived) = (host.status(), is_running(worker));
-    if has_survived {
-        kill_process(worker, Signal::KILL).unwrap();
-    }
-    assert_eq!((ended, has_survived), (status, false), "{}", host.stderr);
+    assert_eq!((host.status(), kill_if_running(worker)), (status, false), "{}", host.stderr);
+}
+
+/// Returns whether the process was still running.
+fn kill_if_running(process: Pid) -> bool {
+    is_running(process) && kill_process(process, Signal::KILL).is_ok()
 }
 
 #[test]
 fn the_worker_of_a_killed_step_in_the_backup_script_is_stopped_before_the_retry() {
-    const STEP: &str = r#"/srv/shop/dump | gzip >"$new""#;
-    for step in [STEP, &format!("set -E; back_up() {{ {STEP}; }}; back_up")] {
-        let mut hosts = BackupHosts::with_script(|script| {
-            assert!(script.contains(STEP));
-            script.replace(STEP, step)
-        });
+    for step in [DUMP_STEP, &format!("set -E; back_up() {{ {DUMP_STEP}; }}; back_up")] {
+        let mut hosts = BackupHosts::with_step(step);
         hosts.line += " 3>&1";
         hosts.assert_call("ROWS=old", 0, "ping\n", "old");
         hosts.let_minutes_pass(24 * 60);
@@ -192,6 +194,39 @@ fn the_worker_of_a_killed_step_in_the_backup_script_is_stopped_before_the_retry(
         hosts.let_minutes_pass(10);
         hosts.assert_call("ROWS=new", 0, "ping\n", "new");
     }
+}
+
+#[test]
+fn the_worker_of_a_killed_step_is_stopped_if_the_backup_script_also_has_the_guides_term_trap() {
+    let step = MANUAL.split('`').find(|code| code.starts_with("trap ") && code.contains("./step")).expect("a trap");
+    let mut hosts = BackupHosts::with_step(&step.replace("./step", "/srv/shop/dump"));
+    hosts.line += " 3>&1";
+    assert_killed_dump_leaves_no_worker(&hosts, 128 + 15);
+    assert_eq!(fs::read_dir(hosts.folder.path().join("backups")).unwrap().count(), 0, "a temporary file is left");
+}
+
+/// git fails with 128, and ssh with 255. The other statuses stand for SIGABRT, SIGKILL, SIGSEGV and SIGTERM.
+#[test]
+fn the_backup_script_stops_its_daemon_after_a_killed_step_but_not_after_an_ordinary_failure() {
+    // The command substitution ends only once the daemon has its own session.
+    let start_daemon = r#"echo "daemon=$(setsid -f sh -c 'echo $$; exec sleep 600 >/dev/null');""#;
+    let hosts = BackupHosts::with_step(&format!("{start_daemon}\n{DUMP_STEP}"));
+    for (status, is_killed) in [(255, false), (128, false), (134, true), (137, true), (139, true), (143, true)] {
+        let mut host = hosts.start(&format!("DUMP_STATUS={status}"));
+        let daemon = pid(&host, "daemon");
+        let expected = if is_killed { (128 + 15, false) } else { (status, true) };
+        assert_eq!((host.status(), kill_if_running(daemon)), expected, "{status}: {}", host.stderr);
+        hosts.let_minutes_pass(24 * 60);
+    }
+}
+
+#[test]
+fn a_killed_steps_worker_that_keeps_a_pipe_open_is_awaited_until_max_time() {
+    let mut hosts = BackupHosts::with_step(r#"sh -c 'sleep 600 & kill -9 $$' | gzip >"$new""#);
+    hosts.line = hosts.line.replace("--max-time 1h", "--max-time 1s");
+    // The worker also keeps standard error open, so `finish` returns only if the worker was stopped.
+    let ended = hosts.start("").finish();
+    assert_eq!((ended.status, &*ended.stdout), (124, ""), "{}", ended.stderr);
 }
 
 #[test]
