@@ -102,6 +102,8 @@ use crate::{error::NamedLockError, lock::NamedLock, name::LockName};
 ///   end,
 /// * **rolls back** the closure's uncommitted changes if the closure returns an error or panics.
 ///
+/// A job without a ledger does none of this, so with autocommit off, it needs a transaction around its whole closure.
+///
 /// Commit your own changes before you call `run`. The commit at the beginning of `run` may have to wait for a backup.
 /// If `KILL QUERY` interrupts the waiting commit, the server may roll back your changes without reporting an error.
 ///
@@ -292,9 +294,10 @@ impl SingletonJob {
     ///
     /// By default, a call does not wait.
     ///
-    /// With [`once_per`](Self::once_per), choose a timeout that ends within the call's
-    /// [period](crate::docs::jobs#periods). A call that gets the lock in the next period, or just before it,
-    /// runs the job for that period, even if another host has just finished a run.
+    /// With [`once_per`](Self::once_per), choose a timeout that expires well before the call's
+    /// [period](crate::docs::jobs#periods) ends. A call that gets the lock in the next period, or up to 10 seconds
+    /// before it, runs the job for that period, even if another host has just finished a run. That period's own run is
+    /// then skipped.
     ///
     /// For a job with a key, this option also changes the result when the lock is not acquired in time, even if
     /// `timeout` is zero. The call returns [`Busy`](super::JobOutcome::Busy) only if the same key is running elsewhere.

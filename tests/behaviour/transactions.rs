@@ -99,6 +99,21 @@ fn an_error_rolls_back_and_the_lock_is_free() {
 }
 
 #[test]
+fn a_retry_after_a_rollback_writes_once_but_repeats_effects_outside_the_database() {
+    let ((query, table), name) = (create_counter_table(), unique_name("retry"));
+    let (mut conn, mut charges) = (connect(), 0);
+    for fails in [true, false] {
+        let outcome = conn.with_named_lock_transaction(&name, AMPLE_TIME, |conn| {
+            charges += 1;
+            sql_query(format!("UPDATE {table} SET n = n + 1")).execute(conn)?;
+            if fails { Err(Error::RollbackTransaction) } else { Ok(()) }
+        });
+        assert_eq!(outcome.is_err(), fails, "{outcome:?}");
+    }
+    assert_eq!((number(&mut conn, &query), charges), (Some(1), 2));
+}
+
+#[test]
 fn a_row_lock_timeout_is_returned_as_the_closures_error_and_the_lock_is_released() {
     let ((_, table), name) = (create_counter_table(), unique_name("row_lock"));
     let mut elsewhere = connect();

@@ -81,6 +81,25 @@ fn a_waiting_host_repeats_the_job_if_its_wait_ends_in_the_next_period() {
     }
 }
 
+/// A session's clock can't be set during its wait, so the waiter's clock already shows the end of the wait.
+#[test]
+fn a_wait_that_ends_just_before_the_next_period_uses_up_that_periods_run() {
+    let (database, job) = (database_with_ledger(), job("late").once_per(HOUR).wait_for_lock(HOUR).idle_limit(NEVER));
+    let (mut conn, mut waiting, same_job) = (database.connect(), database.connect(), job.clone());
+    set_clock(&mut conn, HOUR);
+    set_clock(&mut waiting, 2 * HOUR - SECOND / 100);
+    let outcome = job.run(&mut conn, |_| {
+        let session = id(&mut waiting);
+        let waiter = thread::spawn(move || assert_runs(&same_job, &mut waiting));
+        wait_until_waiting(session);
+        Ok::<_, JobError>(waiter)
+    });
+    let Ok(JobOutcome::Ran(waiter)) = outcome else { panic!("{outcome:?}") };
+    assert_eq!(waiter.join().unwrap().period.unwrap().start, time(2 * HOUR));
+    set_clock(&mut conn, 2 * HOUR + MINUTE);
+    assert_eq!(run(&job, &mut conn).unwrap(), not_before(time(3 * HOUR)));
+}
+
 #[test]
 fn every_tick_of_a_timer_on_the_boundary_runs_whether_it_is_early_or_late() {
     let database = database_with_ledger();

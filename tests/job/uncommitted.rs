@@ -89,6 +89,21 @@ fn uncommitted_writes_of_a_successful_closure_are_committed_with_the_end_of_the_
 }
 
 #[test]
+fn without_autocommit_a_job_commits_its_writes_only_with_a_ledger_or_a_transaction() {
+    let database = database_with_ledger();
+    create_table(&database);
+    let insert = |conn: &mut DbConnection| conn.batch_execute("INSERT INTO written VALUES (1)");
+    let connect = || connect_without_autocommit(&database);
+
+    let outcome = job("no_ledger").run(&mut connect(), insert);
+    assert_eq!((outcome, committed_rows(&database)), (Ok(RAN), Some(0)));
+    let outcome = job("transaction").run(&mut connect(), |conn| conn.transaction(insert));
+    assert_eq!((outcome, committed_rows(&database)), (Ok(RAN), Some(1)));
+    let outcome = job("ledger").once_for(1).run(&mut connect(), insert);
+    assert_eq!((outcome, committed_rows(&database)), (Ok(RAN), Some(2)));
+}
+
+#[test]
 fn uncommitted_writes_of_a_failed_closure_are_rolled_back_and_the_failure_is_recorded() {
     let database = database_with_ledger();
     create_table(&database);
