@@ -15,8 +15,8 @@ feature_suites=(quorum cli operator guides "${portable_suites[@]}")
 # Only --full runs the tests that match these patterns. They cover the tests that inject many faults or use proxies, and
 # most of those that start several servers.
 expensive_tests=(
-    clusters:: each_statement:: galera:: group:: haproxy:: members:: nodes:: rivals:: router:: slow:: storm::
-    unreachable_for_the_idle_limit
+    clusters:: each_statement:: galera:: group:: haproxy:: members:: nodes:: rivals:: router:: slow:: standbys::
+    storm:: unreachable_for_the_idle_limit
 )
 # These tests need a group or a server with unusual settings, so --full and --ci skip them too. --all-checks runs them
 # on the main servers, and --all-servers on the other releases.

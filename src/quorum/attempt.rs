@@ -105,18 +105,17 @@ where
     /// retry. Otherwise the `Attempt` continues without that node.
     pub(super) fn acquire(&mut self, waits_for_home: bool) -> Result<(), NotAcquired> {
         let mut step = self.protocol.start();
+        self.protocol.set_home(self.quorum.home);
         loop {
             step = match step {
                 Step::Send(command, nodes) => {
                     let next = self.send(command, nodes);
-                    if command == Command::Connect {
+                    // An attempt that reconnects already holds a majority, and would lose its turn by ending here.
+                    if command == Command::Connect && self.protocol.held().is_empty() {
                         self.refuse_same_server()?;
                         if waits_for_home && self.is_home_full() {
                             return Err(NotAcquired::HomeIsFull);
                         }
-                        let configured = self.quorum.home.filter(|home| self.records[*home].server_info.is_some());
-                        let writable = self.records.iter().position(NodeRecord::is_writable);
-                        self.protocol.set_home(configured.or(writable));
                     }
                     next
                 }
@@ -355,7 +354,7 @@ where
         let mut step = None;
         for node in nodes.iter() {
             if command == Command::Connect
-                && let Err(state) = self.workers.spawn_if_usable(node)
+                && let Err(state) = self.spawn_worker(node)
             {
                 self.records[node].state = state;
                 step = self.protocol.on_response(node, Response::Failed);
@@ -367,6 +366,15 @@ where
             Some(step) => step,
             None => self.collect_replies(command),
         }
+    }
+
+    /// Starts a worker that can connect to `node`, or returns the reason why the node is skipped.
+    fn spawn_worker(&mut self, node: usize) -> Result<(), NodeState> {
+        // This attempt has already waited for the pool. A second wait would also delay the clients that queue behind it.
+        if self.records[node].state == pool_is_full() && self.quorum.nodes[node].is_pool_exhausted() {
+            return Err(pool_is_full());
+        }
+        self.workers.spawn_if_usable(node)
     }
 
     /// Passes the workers' replies to the protocol until it returns its next step. A node that does not reply in time
@@ -423,8 +431,10 @@ where
     fn handle_reply(&mut self, node: usize, reply: Reply<M>) -> Option<Step> {
         let record = &mut self.records[node];
         let response = match reply {
-            Reply::Connected(server_info) => {
+            Reply::Connected(server_info) | Reply::Refreshed(server_info) => {
                 record.update_server_info(Some(server_info));
+                let writable = self.all_nodes().iter().filter(|node| self.records[*node].is_writable());
+                self.protocol.set_writable(writable.collect());
                 Response::Done
             }
             Reply::Granted => {

@@ -69,7 +69,12 @@ impl MemberTracker {
     /// Sets the current worker of `node`, identified by its mailbox. From now on, only that worker's reports about the
     /// node are accepted. If `mailbox` is `None`, all reports about the node are ignored.
     pub(super) fn set_current_worker(&self, node: usize, mailbox: Option<usize>) {
-        self.lock().current_workers[node] = mailbox;
+        let mut state = self.lock();
+        state.current_workers[node] = mailbox;
+        if mailbox.is_some() {
+            // The new worker opens a new session, whose grant counts even if an earlier session has lost the lock.
+            state.lost_before_section.remove(node);
+        }
     }
 
     /// Sets how long the worker's session may be silent before its node counts as lost. Each new session sets this
@@ -289,6 +294,19 @@ mod tests {
         assert_eq!(members.current(), nodes([0, 1]), "a node that was not queried has not responded");
         members.record_confirmation(worker(1), Instant::now());
         assert_eq!(members.current(), nodes([0, 1, 2]));
+    }
+
+    #[test]
+    fn a_node_that_was_lost_before_the_section_counts_only_with_a_new_worker() {
+        let members = MemberTracker::new(Rules::new(3, None));
+        for node in [1, 2] {
+            members.set_current_worker(node, Some(node));
+            members.record_loss(worker(node), killed());
+            members.set_current_worker(node, None);
+        }
+        members.set_current_worker(2, Some(3));
+        members.begin_section(NodeSet::first(3));
+        assert_eq!(members.current(), nodes([0, 2]));
     }
 
     #[test]

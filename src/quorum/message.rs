@@ -47,6 +47,8 @@ where
     PooledConnection<M>: AnyConnection,
 {
     Connected(ServerInfo),
+    /// The server info, read again on the same session.
+    Refreshed(ServerInfo),
     /// The worker's session acquired the lock.
     Granted,
     /// Another session holds the lock.

@@ -65,8 +65,9 @@
 //    It keeps its own nodes only during a brief wait, and *yields* them before a longer one, so that the lock's holder
 //    can regain a node that it has lost. If too few nodes are usable, or the lock is lost before the section begins,
 //    `Quorum::enter` pauses and starts a new attempt, until the deadline.
-// 3. The section begins, and the nodes that granted the lock become its members. The home's worker lends its connection
-//    to the closure.
+// 3. If the attempt lacks a node after a long wait, it keeps its majority and reads again which nodes are writable. If
+//    none is, it reconnects to the failed nodes, and tries them without waiting. The section then begins, and the nodes
+//    that granted the lock become its members. The home's worker lends its connection to the closure.
 // 4. Each worker checks three times per idle limit that its session still holds the lock. A member is removed if its
 //    session has lost the lock or stays silent. A worker whose session does not hold the lock tries to acquire it,
 //    unless the closure has that worker's connection. If too few members remain at any point, the lock is lost
@@ -213,8 +214,12 @@ type Turn = line::Turn<LockName, Infallible>;
 ///
 /// Before the quorum picks a default home, it checks again whether that node is read-only, unless the last check is
 /// less than a second old. So if another server was promoted while a section waited, the closure runs on the promoted
-/// server. If the home is demoted while the closure runs, the closure's writes fail. [`QuorumGuard::with_home`] tells
-/// you which node is the home.
+/// server, provided that the section gets the lock there. If a section has waited for a second or more and none of its
+/// nodes is writable, it also reconnects to the nodes that have failed, since the primary may have restarted.
+///
+/// If the section can't get the lock on a writable node, the closure [runs on a read-only
+/// node](crate::docs::quorum#the-home). If the home is demoted while the closure runs, the closure's writes fail.
+/// [`QuorumGuard::with_home`] tells you which node is the home.
 ///
 /// If the quorum's own sections are using all connections of the pools, a new section waits. It returns
 /// [`NoMajority`](QuorumError::NoMajority) if its timeout expires first. If other code is using all connections of the

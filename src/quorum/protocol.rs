@@ -12,6 +12,10 @@
 //! A waiting client may be granted a node that the lock's holder has lost. The holder needs that node back to survive
 //! the next fault, so a client waits only [briefly](Command::WaitBriefly) while it holds any node. For a longer wait,
 //! the client *yields*: it releases all of its nodes, and queues on the lowest busy node.
+//!
+//! During a long wait, a server may be restarted or promoted, so the primary may be a node that the client does not
+//! get. A client that has a majority but lacks a node therefore [reads again](Command::Refresh) which nodes are
+//! writable. If none is, it reconnects to the failed nodes. It keeps its majority during both steps, and so its turn.
 
 use super::node_set::NodeSet;
 
@@ -44,6 +48,8 @@ impl Rules {
 pub enum Command {
     /// Connect, and verify that the server's identity has not changed.
     Connect,
+    /// Read again whether the node is writable. This must use the existing session, which may hold the lock.
+    Refresh,
     /// Acquire the lock if it is free.
     Acquire,
     /// Wait for the lock, until the deadline.
@@ -91,8 +97,8 @@ pub enum Step {
 pub struct Protocol {
     rules: Rules,
     phase: Phase,
-    /// The nodes that have not failed in this attempt. A failed node stays excluded until the next attempt, because
-    /// waiting for it later, while holding higher nodes, could deadlock.
+    /// The nodes that have not failed in this attempt. Waiting for a failed node later, while holding higher nodes,
+    /// could deadlock. So such a node returns only in `Phase::Reconnecting`, after which the client no longer waits.
     live: NodeSet,
     /// The nodes that granted the lock, and have not released it or failed since. `finish` replaces this set with the
     /// section's final members.
@@ -103,15 +109,27 @@ pub struct Protocol {
     pending: NodeSet,
     /// The nodes whose release at the end of the section confirmed that the lock was still held.
     confirmed: NodeSet,
-    /// The node on which the closure should run, if that is known.
-    home: Option<usize>,
-    /// Whether the client has waited for a busy `home` since it last yielded.
-    has_waited_for_home: bool,
+    /// The node that the application has chosen as the home, if any.
+    configured_home: Option<usize>,
+    /// The nodes that were writable when they were last queried.
+    writable: NodeSet,
+    outdated: Outdated,
+    /// Whether the client may wait for a busy home. It does so only once, unless it yields in between.
+    may_wait_for_home: bool,
     yield_policy: YieldPolicy,
     /// The nodes that a new attempt could have connected to at the end of the latest long wait.
     usable: NodeSet,
-    /// Whether the deadline has passed. From then on, the client neither yields nor waits for its home.
+    /// Whether the deadline has passed. From then on, the client neither yields nor tries to get a better home.
     is_overdue: bool,
+}
+
+/// The nodes that have not been queried since the latest long wait, and may have been restarted or promoted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Outdated {
+    None,
+    All,
+    /// The nodes that have failed. The others have been refreshed.
+    Failed,
 }
 
 /// Decides whether a client that got too few nodes yields at once, or first waits briefly for the busy nodes.
@@ -154,6 +172,10 @@ enum Phase {
     BackingOffForHome(usize),
     /// Waiting briefly for the lock on the home.
     WaitingOnHome,
+    /// Reading again which nodes are writable, while holding a majority.
+    Refreshing,
+    /// Opening new sessions on the failed nodes, while holding a majority in which no node is writable.
+    Reconnecting,
     /// Trying to acquire the lock on the remaining nodes without waiting, after a majority has been reached.
     TryingRemaining,
     /// Releasing the lock on all nodes because the attempt has failed. After the release, the protocol returns the
@@ -184,8 +206,10 @@ impl Protocol {
             busy: none,
             pending: none,
             confirmed: none,
-            home: None,
-            has_waited_for_home: false,
+            configured_home: None,
+            writable: none,
+            outdated: Outdated::None,
+            may_wait_for_home: true,
             yield_policy: YieldPolicy::IfMajorityIsBusy,
             usable: none,
             is_overdue: false,
@@ -199,14 +223,19 @@ impl Protocol {
         self.start_round(Phase::Connecting, Command::Connect, self.live)
     }
 
-    /// Sets the node on which the closure should run. If that node is busy, the section waits briefly for it.
+    /// Sets the node that the application has chosen as the home. Call this after [`start`](Self::start).
     pub fn set_home(&mut self, home: Option<usize>) {
-        self.home = home;
+        self.configured_home = home;
+    }
+
+    /// Records which nodes are known to be writable.
+    pub fn set_writable(&mut self, writable: NodeSet) {
+        self.writable = writable;
     }
 
     /// Records that the pending [`Command::Wait`] is long. `usable` are the nodes that a new attempt could connect to.
     pub fn on_long_wait(&mut self, usable: NodeSet) {
-        self.usable = usable;
+        (self.usable, self.outdated) = (usable, Outdated::All);
         if self.phase == Phase::WaitingOnBusy {
             self.yield_policy = YieldPolicy::AtOnce;
         }
@@ -300,7 +329,10 @@ impl Protocol {
             Phase::WaitingOnFirst | Phase::WaitingOnBusy if self.held.is_empty() => self.wait_on_first(),
             Phase::WaitingOnBusy => self.acquire_first(),
             Phase::TryingFirst if is_busy => self.start_round(Phase::Requeuing, Command::Release, self.held),
-            Phase::WaitingOnFirst | Phase::TryingFirst | Phase::WaitingOnHome => self.acquire_others(),
+            Phase::WaitingOnFirst | Phase::TryingFirst | Phase::WaitingOnHome | Phase::Refreshing => {
+                self.acquire_others()
+            }
+            Phase::Reconnecting => self.acquire_remaining(),
             Phase::TryingOthers => self.back_off(),
             Phase::BackingOff | Phase::WaitingInOrder => match self.busy.lowest() {
                 Some(busy) => self.yield_nodes(busy),
@@ -341,6 +373,10 @@ impl Protocol {
         self.start_round(Phase::TryingOthers, Command::Acquire, self.live - self.held)
     }
 
+    fn acquire_remaining(&mut self) -> Step {
+        self.start_round(Phase::TryingRemaining, Command::Acquire, self.live - self.held)
+    }
+
     /// Starts the section if enough nodes hold the lock. Otherwise this prepares to wait for the lowest busy node, or
     /// aborts the attempt if no node is busy.
     ///
@@ -368,7 +404,7 @@ impl Protocol {
         if !(self.usable - self.live).is_empty() {
             return self.abort(Step::Reconnect);
         }
-        (self.yield_policy, self.has_waited_for_home) = (YieldPolicy::AfterBriefWait, false);
+        (self.yield_policy, self.may_wait_for_home) = (YieldPolicy::AfterBriefWait, true);
         self.start_round(Phase::Yielding(busy), Command::Release, self.held)
     }
 
@@ -376,7 +412,7 @@ impl Protocol {
     /// that already hold the lock. Aborts the attempt if the nodes that are left can't complete a majority.
     fn wait_in_order(&mut self) -> Step {
         if self.rules.is_enough(self.held) {
-            return self.start_round(Phase::TryingRemaining, Command::Acquire, self.live - self.held);
+            return self.acquire_remaining();
         }
         let above = self.held.highest().map_or(self.live, |highest| self.live.above(highest));
         match above.lowest() {
@@ -391,18 +427,57 @@ impl Protocol {
         if !self.rules.is_enough(self.held) {
             return self.abort(Step::Pause);
         }
-        // Clients that have yielded may be queueing on the home. Each of them holds it only until it finds the lowest
-        // node busy, so wait for them instead of running the closure on another node, which may be read-only.
-        if let Some(home) = self.home.filter(|home| self.busy.contains(*home))
-            && !self.has_waited_for_home
-            && !self.is_overdue
+        if !self.is_overdue
+            && let Some(step) = self.refresh().or_else(|| self.wait_for_home()).or_else(|| self.reconnect())
         {
-            self.has_waited_for_home = true;
-            return self.start_round(Phase::BackingOffForHome(home), Command::Release, self.held.above(home));
+            return step;
         }
         // Clear the state of the acquisition, so that the model checker has fewer states to tell apart.
         *self = Self { phase: Phase::Working, live: self.live, held: self.held, ..Self::new(self.rules) };
         Step::Work
+    }
+
+    /// Returns the configured home or else the first writable node, among the nodes that have not failed.
+    fn intended_home(&self) -> Option<usize> {
+        self.live_configured_home().or((self.live & self.writable).lowest())
+    }
+
+    fn live_configured_home(&self) -> Option<usize> {
+        self.configured_home.filter(|home| self.live.contains(*home))
+    }
+
+    /// Starts to read which nodes are writable, if the client lacks a usable node after a long wait. A configured home
+    /// need not be writable, so this does nothing while that home is live.
+    fn refresh(&mut self) -> Option<Step> {
+        let lacks_node = !(self.usable - self.held).is_empty();
+        if self.outdated != Outdated::All || !lacks_node || self.live_configured_home().is_some() {
+            return None;
+        }
+        self.outdated = Outdated::Failed;
+        Some(self.start_round(Phase::Refreshing, Command::Refresh, self.live))
+    }
+
+    /// Starts a brief wait for the intended home, if that node is busy.
+    ///
+    /// Clients that have yielded may be queueing on the home. Each of them holds it only until it finds the lowest node
+    /// busy, so wait for them instead of running the closure on another node, which may be read-only.
+    fn wait_for_home(&mut self) -> Option<Step> {
+        let home = self.intended_home().filter(|home| self.may_wait_for_home && self.busy.contains(*home))?;
+        self.may_wait_for_home = false;
+        Some(self.start_round(Phase::BackingOffForHome(home), Command::Release, self.held.above(home)))
+    }
+
+    /// Starts to reconnect to the failed nodes after a refresh. Connecting to a dead node takes time, so this does
+    /// nothing if another node is writable.
+    fn reconnect(&mut self) -> Option<Step> {
+        let failed = self.usable - self.live;
+        if self.outdated != Outdated::Failed || failed.is_empty() || self.intended_home().is_some() {
+            return None;
+        }
+        // New clients may be queueing on a node that had failed, so waiting there would cost this client its turn.
+        (self.outdated, self.may_wait_for_home) = (Outdated::None, false);
+        self.live = self.live | failed;
+        Some(self.start_round(Phase::Reconnecting, Command::Connect, failed))
     }
 
     /// Ends the attempt without a section. Releases the lock on all nodes, and then returns `step`.

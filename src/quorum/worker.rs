@@ -284,6 +284,7 @@ where
     fn execute(&mut self, command: Command) -> Reply<M> {
         match command {
             Command::Connect => self.connect(),
+            Command::Refresh => self.refresh(),
             Command::Acquire => self.acquire(Timeout::After(Duration::ZERO)),
             Command::Wait => self.acquire(self.shared.deadline.remaining()),
             Command::WaitBriefly => self.acquire(Timeout::After(self.shared.deadline.at_most(self.node.answer_within))),
@@ -337,6 +338,24 @@ where
         self.last_activity = Instant::now();
         self.state = ConnectionState::Connected(conn);
         Reply::Connected(server_info)
+    }
+
+    /// Reads the server info again on the worker's session. If that fails, the connection may be dead, so this discards
+    /// it. This never opens a new session, because the `Attempt` would assume that the new session holds the lock.
+    fn refresh(&mut self) -> Reply<M> {
+        let conn = match &mut self.state {
+            ConnectionState::Connected(conn) => conn,
+            ConnectionState::Locked(guard) => guard,
+            ConnectionState::NoConnection | ConnectionState::Lent(..) => return failed("its connection was lost"),
+        };
+        match self.node.server_info(conn) {
+            Ok(server_info) => Reply::Refreshed(server_info),
+            Err(error) => {
+                status::mark_broken(conn);
+                self.release_and_check_in();
+                failed(error)
+            }
+        }
     }
 
     fn acquire(&mut self, timeout: Timeout) -> Reply<M> {

@@ -1,6 +1,9 @@
 //! Starts three servers, builds quorums on them, and inspects their locks.
 
-use std::{sync::LazyLock, time::Duration};
+use std::{
+    sync::LazyLock,
+    time::{Duration, Instant},
+};
 
 use diesel::{
     connection::SimpleConnection,
@@ -16,7 +19,7 @@ pub use testkit::clusters::{connect_to, kill_9, process_list, signal, wait_until
 use testkit::{
     backend::DbConnection,
     clusters::{in_parallel, start},
-    common::{AMPLE_TIME, Manager, PATIENCE, get_lock, number, release_lock, unique_name, wait_until},
+    common::{AMPLE_TIME, Manager, PATIENCE, get_lock, id, number, release_lock, unique_name, wait_until},
 };
 
 pub const NAMES: [&str; 3] = ["a", "b", "c"];
@@ -124,6 +127,22 @@ pub fn assert_free(servers: &[Server; 3], name: &str) {
         assert_eq!(get_lock(&mut conn, name, 0), Some(1), "{name} can't be had");
         release_lock(&mut conn, name);
     }
+}
+
+/// A quorum caches for one second whether a server is read-only, so this waits slightly longer. After the same
+/// time, a wait for the lock counts as long.
+pub fn wait_until_server_info_expires() {
+    let start = Instant::now();
+    wait_until("a second to pass", || start.elapsed() > Duration::from_millis(1100));
+}
+
+pub fn set_read_only(server: &Server, value: &str) {
+    connect_to(server).batch_execute(&format!("SET GLOBAL read_only = {value}")).unwrap();
+}
+
+/// Opens the pool's first connection, which the next section will use, and returns the ID of its session.
+pub fn first_session(pool: &Pool<Manager>) -> u64 {
+    id(&mut pool.get().unwrap())
 }
 
 pub fn kill_session(server: &Server, session: u64) {

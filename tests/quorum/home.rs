@@ -39,16 +39,6 @@ fn promote_third_server(servers: &[Server; 3]) {
     wait_until_server_info_expires();
 }
 
-/// A quorum caches for one second whether a server is read-only, so this waits slightly longer.
-fn wait_until_server_info_expires() {
-    let start = Instant::now();
-    wait_until("a second to pass", || start.elapsed() > Duration::from_millis(1100));
-}
-
-fn set_read_only(server: &Server, value: &str) {
-    connect_to(server).batch_execute(&format!("SET GLOBAL read_only = {value}")).unwrap();
-}
-
 fn port<C: LoadConnection<Backend = Db>>(conn: &mut C) -> Option<i64> {
     number(conn, "SELECT @@port AS number")
 }

@@ -11,5 +11,6 @@ mod nodes;
 mod refused;
 mod rivals;
 mod sections;
+mod standbys;
 mod storm;
 mod untested_checkouts;

@@ -5,11 +5,10 @@ use std::{
     time::Duration,
 };
 
-use diesel::r2d2::Pool;
 use diesel_named_lock::{NamedLock, quorum::QuorumGuard};
 use test_server::Server;
 use testkit::common::{
-    LONG_PATIENCE, Manager, NEVER, PATIENCE, get_lock, id, release_lock, unique_name, wait_at_most, wait_until,
+    LONG_PATIENCE, Manager, NEVER, PATIENCE, get_lock, release_lock, unique_name, wait_at_most, wait_until,
 };
 
 use self::Fault::{KillHolder, Restart};
@@ -184,9 +183,4 @@ fn spawn_rival(quorum: TestQuorum, lock: NamedLock) -> JoinHandle<String> {
 fn kill_holder(guard: &QuorumGuard<Manager>, servers: &[Server; 3], node: usize) {
     kill_session(&servers[node], holders(servers, guard.name().as_str())[node].expect("a holder"));
     wait_until("the loss to be noticed", || !guard.nodes().contains(&NAMES[node]));
-}
-
-/// Opens the pool's first connection, which the next section will use, and returns the ID of its session.
-fn first_session(pool: &Pool<Manager>) -> u64 {
-    id(&mut pool.get().unwrap())
 }

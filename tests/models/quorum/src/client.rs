@@ -130,9 +130,13 @@ impl Process {
         self.nodes().filter(is_known).any(|node| !membership.members().contains(node))
     }
 
-    pub fn may_connect(&self) -> bool {
-        let is_connecting = |link: &Link| link.command == Pending::Command(Command::Connect);
-        !self.is_settled() && (self.attempts_left > 0 || self.links.iter().any(is_connecting))
+    pub fn is_connecting(&self) -> bool {
+        self.links.iter().any(|link| link.command == Pending::Command(Command::Connect))
+    }
+
+    pub fn may_connect(&self, scenario: &Scenario) -> bool {
+        let may_reconnect = scenario.promoted.is_some() && self.stage == Stage::Acquiring;
+        !self.is_settled() && (self.attempts_left > 0 || may_reconnect || self.is_connecting())
     }
 
     /// Implements `Flaw::MajorityOfReachable`: restarts the protocol with a majority of only the connected nodes.
@@ -184,8 +188,8 @@ impl Link {
         let command = match self.command {
             Pending::Nothing => 0,
             Pending::Command(command) => 1 + command as u64,
-            Pending::Response(response) => 6 + response as u64,
-            Pending::Holds(sent) => 9 + u64::from(sent),
+            Pending::Response(response) => 7 + response as u64,
+            Pending::Holds(sent) => 10 + u64::from(sent),
         };
         session << 4 | command
     }

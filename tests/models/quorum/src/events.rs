@@ -20,8 +20,8 @@ pub enum Event {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum ClientEvent {
     Start,
-    /// The server executes the command. The response to `Connect` arrives in the same step, because no other client
-    /// could observe a delay.
+    /// The server executes the command. The response to `Connect` or `Refresh` arrives in the same step, because no
+    /// other client could observe a delay.
     Execute(Command, usize),
     Receive(Response, usize),
     DeadlinePasses(usize),
@@ -254,6 +254,7 @@ impl Scenario {
             (Command::Connect, _) => !is_unusable(self, state, link),
             (Command::Wait | Command::WaitBriefly, Session::Alive(server)) => state.hosts[server].owner.is_none(),
             (_, Session::Alive(_)) => true,
+            (Command::Refresh, Session::Dead) => self.has(Flaw::RefreshReplacesSession),
             (Command::Release, Session::Dead) if self.has(Flaw::ReleaseOfAnyLock) => {
                 let owner = state.hosts[state.server_of(link.name)].owner;
                 owner.is_some_and(|owner| owner != Owner::Session(client))

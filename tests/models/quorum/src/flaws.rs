@@ -91,6 +91,12 @@ fn treating_a_failed_query_as_a_confirmation_lets_sections_overlap() {
 }
 
 #[test]
+fn a_refresh_that_replaces_a_dead_session_counts_a_lock_that_is_not_held() {
+    let flaw = Some(Flaw::RefreshReplacesSession);
+    refute(HELD_IS_OWNED, Scenario { flaw, faults: 2, delays: 1, kinds: &[Kill], ..Scenario::new(2, 3) });
+}
+
+#[test]
 fn counting_a_node_whose_server_was_swapped_lets_sections_overlap() {
     let flaw = Some(Flaw::AnyServerIsTheNode);
     refute(NO_OVERLAP, Scenario { flaw, faults: 2, kinds: &[Silence, Swap], ..Scenario::new(2, 3) });

@@ -83,6 +83,15 @@ fn clients_that_wait_for_a_busy_home_exclude_each_other_and_finish() {
 }
 
 #[test]
+fn clients_that_look_for_the_primary_after_a_long_wait_exclude_each_other_and_finish() {
+    for promoted in [0, 1, 2].map(Some) {
+        prove(Scenario { promoted, faults: 2, delays: 2, kinds: &[Crash, Kill, Silence], ..Scenario::new(2, 3) });
+    }
+    let kinds = &[Silence, Swap];
+    prove(Scenario { promoted: Some(0), faults: 2, delays: 1, deadlines: true, kinds, ..Scenario::new(2, 3) });
+}
+
+#[test]
 fn a_candidate_safely_becomes_a_member_once_a_majority_has_confirmed() {
     prove(Scenario { faults: 2, joins: 1, ..Scenario::new(2, 3) });
     prove(Scenario { faults: 2, kinds: &[Kill, Silence], joins: 2, ..Scenario::new(2, 3) });

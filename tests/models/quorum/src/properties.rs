@@ -18,7 +18,9 @@ pub const OK_IS_CONFIRMED: &str =
 pub const ONE_WITH_REQUIRED: &str = "of the sections whose session with the required node is alive, one runs at a time";
 pub const NOTHING_HELD: &str = "a client that has ended, or pauses, owns no lock and awaits no response";
 pub const HELD_IS_OWNED: &str = "what a client counts as held is owned by its session, unless that is dead";
-pub const FAILED_NODE_STAYS_EXCLUDED: &str = "a node that was out is not used again in the attempt";
+pub const FAILED_NODE_STAYS_EXCLUDED: &str = "a node that was out is not used again without a new session";
+pub const RECONNECTS_ONLY_FAILED: &str =
+    "a client connects only to nodes on which it has no session and counts no lock";
 pub const WAITER_OWNS_NOTHING: &str = "a client owns no lock while it waits, unless the wait is brief";
 /// A cycle of brief waits counts as a deadlock too, although those waits would expire.
 pub const NO_DEADLOCK: &str = "clients don't deadlock";
@@ -45,6 +47,7 @@ impl Scenario {
             Claim::always(NOTHING_HELD, |_, state| state.client_indices().all(|client| is_clean(state, client))),
             Claim::always(HELD_IS_OWNED, |_, state| state.client_indices().all(|client| owns_held(state, client))),
             Claim::always(FAILED_NODE_STAYS_EXCLUDED, |_, state| state.clients.iter().all(acquires_have_sessions)),
+            Claim::always(RECONNECTS_ONLY_FAILED, |_, state| !any(state, replaces_a_session)),
             Claim::always(WAITER_OWNS_NOTHING, |_, state| {
                 !state.client_indices().any(|client| blocks_a_node(state, client))
             }),
@@ -84,6 +87,11 @@ impl Scenario {
         }
         if self.delays > 0 {
             reachability_checks.push(Claim::sometimes("a client yields", |_, state| any(state, has_yielded)));
+        }
+        if self.promoted.is_some() {
+            reachability_checks.push(Claim::sometimes("a client reconnects while it holds nodes", |_, state| {
+                any(state, |client| client.is_connecting() && !client.held().is_empty())
+            }));
         }
         if self.is_contended() {
             reachability_checks.push(Claim::sometimes("a client waits while it holds a lower node", |_, state| {
@@ -203,6 +211,12 @@ fn owns_held(state: &State, client: Client) -> bool {
 
 fn acquires_have_sessions(client: &Process) -> bool {
     client.links.iter().all(|link| !link.is_acquiring() || link.session != Session::None)
+}
+
+fn replaces_a_session(client: &Process) -> bool {
+    let mut connecting =
+        client.nodes().filter(|node| client.links[*node].command == Pending::Command(Command::Connect));
+    connecting.any(|node| client.held().contains(node) || client.links[node].session != Session::None)
 }
 
 /// Returns the node on which the client waits until its deadline.

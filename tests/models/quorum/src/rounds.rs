@@ -1,4 +1,4 @@
-//! Tests that clients can't keep yielding to each other.
+//! Tests that clients can't keep yielding to each other, or keep looking for a writable node.
 //!
 //! These tests give one `Protocol` every possible response in each round. Their results therefore hold for any number
 //! of other clients, whatever those clients do.
@@ -39,15 +39,16 @@ fn an_attempt_on_three_nodes_ends_within_eight_rounds_of_its_deadline() {
 
 fn any_response(command: Command) -> &'static [Response] {
     match command {
-        Command::Connect | Command::Release => &[Response::Done, Response::Failed],
+        Command::Connect | Command::Refresh | Command::Release => &[Response::Done, Response::Failed],
         Command::Acquire | Command::Wait | Command::WaitBriefly => &[Response::Done, Response::Busy, Response::Failed],
     }
 }
 
-/// Returns every round that an attempt can reach before its deadline, with each node as its home or required home.
+/// Returns every round that an attempt can reach before its deadline, with each node as its home or required home,
+/// and with no configured home.
 fn reachable_rounds(nodes: usize) -> Vec<Round> {
     let mut unvisited = Vec::new();
-    for home in (0..nodes).map(Some) {
+    for home in (0..nodes).map(Some).chain([None]) {
         for required in [None, home] {
             let mut protocol = Protocol::new(Rules::new(nodes, required));
             let step = protocol.start();
@@ -56,24 +57,36 @@ fn reachable_rounds(nodes: usize) -> Vec<Round> {
         }
     }
     let mut visited = HashSet::new();
-    while let Some(mut round) = unvisited.pop() {
+    while let Some(round) = unvisited.pop() {
         if !visited.insert(round.clone()) {
             continue;
         }
         unvisited.extend(next_rounds(&round, any_response));
         if matches!(round.1, Step::Send(Command::Wait, _)) {
-            // Report no usable node, because such a node could only end the attempt sooner.
-            round.0.on_long_wait(NodeSet::default());
-            unvisited.push(round);
+            unvisited.extend(with_each_set(&round, Protocol::on_long_wait));
         }
     }
     visited.into_iter().collect()
 }
 
+/// Returns a copy of `round` for each subset of the first three nodes, after passing that set to `report`. Using the
+/// subsets of five nodes would take too long.
+fn with_each_set(round: &Round, report: fn(&mut Protocol, NodeSet)) -> Vec<Round> {
+    let mut rounds = vec![round.clone(); 8];
+    for (bits, (protocol, _)) in rounds.iter_mut().enumerate() {
+        report(protocol, (0..3).filter(|node| bits & 1 << node != 0).collect());
+    }
+    rounds
+}
+
 /// Returns the result of each combination of responses to `round`.
 fn next_rounds(round: &Round, responses: Responses) -> Vec<Round> {
     let Step::Send(command, nodes) = round.1 else { return Vec::new() };
-    nodes.iter().fold(vec![round.clone()], |rounds, node| {
+    let starts = match command {
+        Command::Connect | Command::Refresh => with_each_set(round, Protocol::set_writable),
+        _ => vec![round.clone()],
+    };
+    nodes.iter().fold(starts, |rounds, node| {
         let respond = |(mut protocol, step): Round, response| {
             let next = protocol.on_response(node, response);
             (protocol, next.unwrap_or(step))

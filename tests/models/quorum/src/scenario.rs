@@ -17,6 +17,9 @@ pub struct Scenario {
     pub required: Option<usize>,
     /// The node on which the closures should run, also as an index into each client's list of nodes.
     pub home: Option<usize>,
+    /// The node that a refresh finds to be the only writable one, also as an index. Without a refresh, or if this is
+    /// `None`, a client takes all nodes to be writable.
+    pub promoted: Option<usize>,
     /// The maximum number of attempts per client.
     pub attempts: u8,
     /// The maximum number of faults in a run. Each fault is one of `kinds`, and may happen at any moment.
@@ -82,6 +85,8 @@ pub enum Flaw {
     /// During the release, a new session replaces a member's dead session. The new session releases the lock, and that
     /// counts as the member's release.
     JoinsAtTheEnd,
+    /// A refresh replaces a dead session with a new session, instead of failing.
+    RefreshReplacesSession,
     /// The client does not check that a node's name still leads to the same server.
     AnyServerIsTheNode,
 }
@@ -98,6 +103,7 @@ impl Scenario {
             clients,
             required: None,
             home: None,
+            promoted: None,
             attempts: 1,
             faults: 0,
             kinds: DEFAULT_FAULTS,

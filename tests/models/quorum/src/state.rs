@@ -51,7 +51,8 @@ impl State {
     /// Erases differences that can't affect the result, so that the checker has fewer states to explore.
     pub fn normalise(&mut self, scenario: &Scenario) {
         let may_join = |client: &Process| self.joins_left > 0 && client.stage != Stage::Releasing;
-        if !self.clients.iter().any(|client| !client.is_settled() && (client.may_connect() || may_join(client))) {
+        if !self.clients.iter().any(|client| !client.is_settled() && (client.may_connect(scenario) || may_join(client)))
+        {
             self.hosts.iter_mut().for_each(|host| host.is_down = false);
         }
         for client in &mut self.clients {

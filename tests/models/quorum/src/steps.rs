@@ -18,14 +18,20 @@ impl State {
         process.stage = Stage::Acquiring;
         let step = process.protocol.start();
         process.protocol.set_home(scenario.home);
+        process.protocol.set_writable(process.nodes().collect());
         self.run_step(scenario, client, step);
     }
 
     /// Executes a command on the server, and leaves the response pending.
     pub fn execute(&mut self, scenario: &Scenario, client: Client, node: usize, command: Command) {
         let link = self.clients[client].links[node];
-        if command == Command::Connect {
-            self.clients[client].links[node].session = Session::Alive(self.server_of(link.name));
+        if let (Command::Refresh, Some(promoted)) = (command, scenario.promoted) {
+            self.clients[client].protocol.set_writable(NodeSet::only(promoted));
+        }
+        if matches!(command, Command::Connect | Command::Refresh) {
+            if command == Command::Connect || scenario.has(Flaw::RefreshReplacesSession) {
+                self.clients[client].links[node].session = Session::Alive(self.server_of(link.name));
+            }
             return self.receive(scenario, client, node, Response::Done);
         }
         let response = match link.session {
