@@ -364,13 +364,13 @@ where
         }
         match step {
             Some(step) => step,
-            None => self.collect_replies(command),
+            None => self.collect_replies(command, now),
         }
     }
 
     /// Starts a worker that can connect to `node`, or returns the reason why the node is skipped.
     fn spawn_worker(&mut self, node: usize) -> Result<(), NodeState> {
-        // This attempt has already waited for the pool. A second wait would also delay the clients that queue behind it.
+        // This attempt has already waited for the pool. A second wait would delay the clients that queue behind it.
         if self.records[node].state == pool_is_full() && self.quorum.nodes[node].is_pool_exhausted() {
             return Err(pool_is_full());
         }
@@ -379,8 +379,7 @@ where
 
     /// Passes the workers' replies to the protocol until it returns its next step. A node that does not reply in time
     /// counts as failed.
-    fn collect_replies(&mut self, command: Command) -> Step {
-        let sent_at = Instant::now();
+    fn collect_replies(&mut self, command: Command, sent_at: Instant) -> Step {
         let mut uses_grace_period = command == Command::Release;
         loop {
             // There are two reasons to wake up before the replies are due. While waiting for the lock, we check
