@@ -205,16 +205,18 @@ fn the_worker_of_a_killed_step_is_stopped_if_the_backup_script_also_has_the_guid
     assert_eq!(fs::read_dir(hosts.folder.path().join("backups")).unwrap().count(), 0, "a temporary file is left");
 }
 
-/// git fails with 128, and ssh with 255. The other statuses stand for SIGABRT, SIGKILL, SIGSEGV and SIGTERM.
+/// git fails with 128, and ssh with 255. The other statuses stand for SIGILL, SIGABRT, SIGBUS, SIGFPE, SIGKILL,
+/// SIGSEGV, SIGTERM and SIGXCPU.
 #[test]
 fn the_backup_script_stops_its_daemon_after_a_killed_step_but_not_after_an_ordinary_failure() {
     // The command substitution ends only once the daemon has its own session.
     let start_daemon = r#"echo "daemon=$(setsid -f sh -c 'echo $$; exec sleep 600 >/dev/null');""#;
     let hosts = BackupHosts::with_step(&format!("{start_daemon}\n{DUMP_STEP}"));
-    for (status, is_killed) in [(255, false), (128, false), (134, true), (137, true), (139, true), (143, true)] {
+    let killed = [132, 134, 135, 136, 137, 139, 143, 152];
+    for status in [255, 128].into_iter().chain(killed) {
         let mut host = hosts.start(&format!("DUMP_STATUS={status}"));
         let daemon = pid(&host, "daemon");
-        let expected = if is_killed { (128 + 15, false) } else { (status, true) };
+        let expected = if killed.contains(&status) { (128 + 15, false) } else { (status, true) };
         assert_eq!((host.status(), kill_if_running(daemon)), expected, "{status}: {}", host.stderr);
         hosts.let_minutes_pass(24 * 60);
     }
