@@ -16,7 +16,7 @@
 //! fn main() -> Result<(), Box<dyn std::error::Error>> {
 //!     let pool = Pool::new(ConnectionManager::<MysqlConnection>::new("mysql://app@127.0.0.1/shop"))?;
 //!     let ran = pool.get()?.run_pending_migrations_locked(MIGRATIONS, Duration::from_secs(600));
-//!     // The error's message points to the repair, but `main` would print only the error's fields.
+//!     // The error's message says what to do after a failed migration, but `main` would print only its fields.
 //!     for version in ran.map_err(|error| error.to_string())? {
 //!         println!("this process ran {version}");
 //!     }
@@ -60,8 +60,8 @@
 //! connection would inherit that setting. So after the call's last migration, [`MigrationExt`] unlocks tables, and
 //! restores the session's system variables and current database. The connection stays usable. User variables, temporary
 //! tables, roles and named locks stay in the session, as they do with Diesel alone. A migration must clean those up
-//! itself. Nothing is restored between migrations, so a `SET` or `USE` reaches the later migrations of the same call,
-//! as with Diesel alone.
+//! itself. Nothing is restored between migrations, so a `SET` or `USE` also applies to the later migrations of the same
+//! call, as with Diesel alone.
 //!
 //! If a migration fails or panics, `MigrationExt` kills the session. A pool replaces the connection, but you must
 //! reconnect if the connection does not come from a pool. If the call is inside another section, that section loses its
@@ -144,7 +144,8 @@
 //!   you.
 //! * **`sql_select_limit` also limits Diesel's list of the applied migrations.** A migration that is missing from that
 //!   list would run again, so don't set this variable.
-//! * **Only programs that acquire the lock are excluded.** `diesel migration run` does not acquire it.
+//! * **Only programs that acquire the lock are excluded.** `diesel migration run` does not acquire it, so
+//!   [run that command under `named-lock run`](crate::docs::migrations#diesels-command-line).
 //! * **A revert is not idempotent.** If several processes call `revert_last_migration_locked`, each reverts one
 //!   migration.
 

@@ -11,7 +11,7 @@ use diesel_named_lock::{
 use log::Level;
 use testkit::{common::*, logged::logged};
 
-use crate::fixture::*;
+use crate::{fixture::*, prices::guides_sql};
 
 #[track_caller]
 fn assert_busy<T: std::fmt::Debug>(outcome: Result<T, MigrationError>) {
@@ -64,6 +64,17 @@ fn the_longest_database_name_has_a_valid_lock_and_letter_case_is_ignored() {
     let (lower, upper) = (database_named(format!("{plain}_a")), database_named(format!("{plain}_A")));
     assert_eq!(lock_name(&lower), lock_name(&upper));
     assert_ne!(lock_name(&lower), lock_name(&long));
+}
+
+#[test]
+fn the_guides_query_returns_the_locks_name_unless_the_databases_name_has_other_characters() {
+    let query = ["SELECT CONCAT(", "FROM (SELECT"].map(guides_sql).join(" ");
+    for (prefix, matches) in [("shop", 1), ("My_Shop_2", 1), ("my$shop", 0)] {
+        let database = database_named(format!("{prefix}_{}", unique_name("lock")));
+        let name = lock_name(&database);
+        let compare = format!("SELECT COUNT(*) AS number FROM ({query}) AS guide WHERE HEX(lock_name) = HEX('{name}')");
+        assert_eq!(number(&mut database.connect(), &compare), Some(matches), "{name}");
+    }
 }
 
 #[test]

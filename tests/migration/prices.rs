@@ -16,6 +16,9 @@ pub const ADD_KEY: &str = "ALTER TABLE products ADD UNIQUE (sku)";
 pub const DROP_KEY: &str = "ALTER TABLE products DROP KEY sku";
 pub const REMOVE_DUPLICATE: &str = "DELETE FROM products WHERE id = 2";
 
+/// The last part of the guide's repair, in the form that `assert_guide_says` takes.
+pub const AFTER_THE_REPAIR: &str = "docs/migrations.md#after-the-repair";
+
 /// Returns the line of SQL in docs/migrations.md that begins with `start`, adapted to version 2.
 pub fn guides_sql(start: &str) -> String {
     let line = include_str!("../../docs/migrations.md").lines().map(str::trim).find(|line| line.starts_with(start));

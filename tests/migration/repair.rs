@@ -39,7 +39,7 @@ fn the_message_is_short_and_gives_the_cause_the_risk_and_the_guides_section() {
 #[test]
 fn a_run_that_changed_only_data_is_undone_and_runs_again() {
     let shop = Shop::new(&[TO_CENTS, ADD_KEY], &[]);
-    assert_guide_says(&shop.run().unwrap_err(), &["the schema **and the data**", "undo what took effect"]);
+    assert_guide_says(&shop.run().unwrap_err(), &["the schema **and the data**", "undo the run"]);
     shop.execute(&[FROM_CENTS, REMOVE_DUPLICATE]);
     shop.assert_next_start_is_correct();
 }
@@ -47,7 +47,7 @@ fn a_run_that_changed_only_data_is_undone_and_runs_again() {
 #[test]
 fn a_run_that_is_finished_by_hand_after_its_cause_is_removed_does_not_run_again() {
     let shop = Shop::new(&[TO_CENTS, ADD_KEY], &[]);
-    assert_guide_says(&shop.run().unwrap_err(), &["Remove the cause", "apply the rest and insert the version"]);
+    assert_guide_says(&shop.run().unwrap_err(), &["Remove the cause", "finish the run by hand"]);
     shop.execute(&[REMOVE_DUPLICATE, ADD_KEY, &insert_version()]);
     shop.assert_next_start_is_correct();
 }
@@ -68,7 +68,10 @@ fn a_repeat_is_undone_even_if_it_has_recorded_the_version() {
     let error = shop.break_connection_during("UPDATE", "products", || ());
     shop.run().unwrap();
     assert_eq!(shop.price(), 50_000);
-    assert_guide_says(&error, &["Stop all migrating processes", "Undo any repeats", "The migration is complete"]);
+    assert_guide_says(
+        &error,
+        &["Stop all migrating processes", "undo the extra executions", "The migration is complete"],
+    );
     shop.execute(&[FROM_CENTS]);
     shop.assert_next_start_is_correct();
 }
@@ -82,7 +85,7 @@ fn what_a_later_migration_copied_from_a_repeat_is_corrected() {
     let offer = || number(&mut shop.database.connect(), "SELECT MAX(price) AS number FROM offers").unwrap();
     let error = shop.break_connection_during("UPDATE", "products", || ());
     shop.run().unwrap();
-    assert_guide_says(&error, &["Undo any repeats", "Correct what later migrations derived"]);
+    assert_guide_says(&error, &["undo the extra executions", "correct what later migrations derived"]);
     shop.execute(&[FROM_CENTS]);
     assert_eq!(offer(), 50_000);
     shop.execute(&["UPDATE offers JOIN products USING (id) SET offers.price = products.price"]);
@@ -94,7 +97,8 @@ fn what_a_later_migration_copied_from_a_repeat_is_corrected() {
 fn the_rest_of_a_file_is_applied_with_the_files_session_state() {
     let (set, multiply) = ("SET @factor = 100", "UPDATE products SET price = price * @factor");
     let shop = Shop::new(&[set, ADD_KEY, multiply], &[]);
-    assert_guide_says(&shop.run().unwrap_err(), &["Remove the cause", "restore its session state", "apply the rest"]);
+    assert_guide_says(&shop.run().unwrap_err(), &["Remove the cause", "finish the run by hand"]);
+    assert_guide_says(&"docs/migrations.md#finishing-a-run-by-hand", &["Prepare your session", "Apply the rest"]);
     shop.execute(&[REMOVE_DUPLICATE, set, ADD_KEY, multiply, &insert_version()]);
     shop.assert_next_start_is_correct();
 }
@@ -117,7 +121,8 @@ fn after_a_redo_fails_in_up_sql_running_the_pending_migrations_keeps_the_previou
     shop.write("up.sql", &[TO_CENTS, TYPO].join(";"));
     let error = shop.redo().unwrap_err();
     assert!(error.to_string().contains("reverted before it: 2"), "{error}");
-    assert_guide_says(&error, &["Remove the cause", "run the pending migrations", "Never revert or redo"]);
+    assert_guide_says(&error, &["Remove the cause", "undo the run"]);
+    assert_guide_says(&AFTER_THE_REPAIR, &["Never revert or redo", "run the pending migrations instead"]);
     shop.execute(&[FROM_CENTS]);
     shop.write("up.sql", &[TO_CENTS, ADD_KEY].join(";"));
     shop.assert_next_start_is_correct();
@@ -127,10 +132,7 @@ fn after_a_redo_fails_in_up_sql_running_the_pending_migrations_keeps_the_previou
 #[test]
 fn a_failed_revert_is_undone_and_retried() {
     let shop = migrated_shop(&[FROM_CENTS, TYPO]);
-    assert_guide_says(
-        &shop.revert().unwrap_err(),
-        &["down.sql", "Remove the cause", "undo what took effect and retry"],
-    );
+    assert_guide_says(&shop.revert().unwrap_err(), &["down.sql", "Remove the cause", "undo the revert"]);
     shop.execute(&[TO_CENTS]);
     shop.write("down.sql", &[FROM_CENTS, DROP_KEY].join(";"));
     shop.revert().unwrap();
@@ -141,8 +143,8 @@ fn a_failed_revert_is_undone_and_retried() {
 fn a_revert_that_is_finished_by_hand_is_not_retried() {
     for step in [Shop::revert, Shop::redo] {
         let shop = migrated_shop(&[FROM_CENTS, TYPO]);
-        let advice = ["run the pending migrations", "Never revert or redo", "apply the rest and delete the version"];
-        assert_guide_says(&step(&shop).unwrap_err(), &advice);
+        assert_guide_says(&step(&shop).unwrap_err(), &["finish the revert by hand"]);
+        assert_guide_says(&AFTER_THE_REPAIR, &["Never revert or redo", "call nothing", "run the pending migrations"]);
         shop.execute(&[DROP_KEY, &guides_sql("DELETE FROM __diesel_schema_migrations")]);
         shop.assert_reverted();
         shop.assert_next_start_is_correct();
@@ -172,7 +174,7 @@ fn a_statement_that_outlives_its_connection_is_seen_once_the_session_has_ended()
 fn a_run_that_was_recorded_before_its_session_died_is_left_alone() {
     let shop = Shop::new(&[DDL, TO_CENTS], &[]);
     let error = shop.break_connection_during("INSERT", "__diesel_schema_migrations", || ());
-    assert_guide_says(&error, &["Look up each affected version", "The migration is complete"]);
+    assert_guide_says(&error, &["List the recorded versions", "The migration is complete"]);
     assert_eq!(applied(&shop.database), ["2", "1"]);
     shop.assert_next_start_is_correct();
 }
@@ -182,7 +184,7 @@ fn an_applications_migration_that_mentions_the_ledger_is_not_called_safe_to_repe
     let shop = Shop::new(&[TO_CENTS, "ALTER TABLE named_lock_ledger ADD note INT"], &[]);
     let error = shop.run().unwrap_err();
     assert!(!error.to_string().contains("safe to repeat"), "{error}");
-    assert_guide_says(&error, &["Don't retry", "keep this crate's tables", "undo what took effect"]);
+    assert_guide_says(&error, &["Don't retry", "keep this crate's tables", "undo the run"]);
     shop.execute(&[FROM_CENTS]);
     shop.database.connect().run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap();
     shop.run().unwrap();
@@ -200,5 +202,6 @@ fn the_advice_for_the_crates_own_migrations_also_rules_out_a_second_revert() {
         conn.redo_last_migration_locked(source(&failing), AMPLE_TIME).unwrap_err().to_string()
     });
     assert!(failed_run.contains("keep the tables") && failed_run.contains("never a redo"), "{failed_run}");
-    assert_guide_says(&failed_revert, &["keep this crate's tables", "Never revert or redo"]);
+    assert_guide_says(&failed_revert, &["keep this crate's tables", "#after-the-repair"]);
+    assert_guide_says(&AFTER_THE_REPAIR, &["Never revert or redo"]);
 }

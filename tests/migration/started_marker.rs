@@ -7,6 +7,8 @@ use testkit::{common::*, manual::assert_guide_says};
 use crate::{fixture::*, prices::*, process::Process};
 
 const REFUSAL: &str = "Duplicate entry 'prices in cents'";
+const CREATE_OLD_PRICES: &str = "CREATE TABLE old_prices (id INT)";
+const DROP_OLD_PRICES: &str = "DROP TABLE old_prices";
 
 fn delete_marker() -> String {
     guides_sql("DELETE FROM __started_migrations")
@@ -57,7 +59,8 @@ fn the_migration_of_a_killed_process_is_not_repeated_and_its_repair_keeps_the_ma
     assert_repeat_is_refused(&shop);
     let error = shop.run().unwrap_err();
     assert!(!error.to_string().contains("remove the cause"), "{error}");
-    assert_guide_says(&error, &["an earlier attempt began, or even finished", "never a marker", "insert the version"]);
+    assert_guide_says(&error, &["never the first failure", "an earlier attempt began, or even finished"]);
+    assert_guide_says(&"docs/migrations.md#finishing-a-run-by-hand", &["keep the marker", "Record the migration"]);
     shop.execute(&[&guides_sql("INSERT INTO __diesel_schema_migrations")]);
     shop.assert_next_start_is_correct();
 }
@@ -107,8 +110,41 @@ fn a_first_alter_that_fails_commits_only_the_marker_which_the_repair_deletes() {
     let error = shop.run().unwrap_err();
     assert!(error.to_string().contains(REFUSAL), "{error}");
     assert_eq!(shop.price(), 5);
-    assert_guide_says(&error, &["Once nothing else of `up.sql` is in effect, delete its marker"]);
+    assert_guide_says(&"docs/migrations.md#undoing-a-run", &["once nothing else of `up.sql` is in effect, delete"]);
     shop.execute(&[&delete_marker()]);
+    shop.assert_next_start_is_correct();
+}
+
+/// Returns a shop whose marked migration is applied. Its `down.sql` changes the prices, and then fails until the table
+/// `old_prices` exists.
+fn shop_that_fails_to_revert() -> Shop {
+    let shop = marked_shop(&[TO_CENTS]);
+    shop.write("down.sql", &[FROM_CENTS, DROP_OLD_PRICES, &delete_marker()].join(";"));
+    shop.assert_next_start_is_correct();
+    shop
+}
+
+#[test]
+fn a_revert_or_redo_is_called_again_after_its_revert_is_undone() {
+    for (call, price) in [Shop::revert, Shop::redo].into_iter().zip([5, 500]) {
+        let shop = shop_that_fails_to_revert();
+        call(&shop).unwrap_err();
+        shop.execute(&[CREATE_OLD_PRICES, TO_CENTS]);
+        call(&shop).unwrap();
+        assert_eq!(shop.price(), price);
+        shop.assert_next_start_is_correct();
+    }
+}
+
+#[test]
+fn a_revert_that_is_finished_by_hand_allows_another_run_only_if_it_deletes_the_marker() {
+    let shop = shop_that_fails_to_revert();
+    shop.revert().unwrap_err();
+    shop.execute(&[CREATE_OLD_PRICES, DROP_OLD_PRICES, &guides_sql("DELETE FROM __diesel_schema_migrations")]);
+    assert!(shop.run().unwrap_err().to_string().contains(REFUSAL));
+    assert_guide_says(&"docs/migrations.md#finishing-a-revert-by-hand", &["deletes the marker"]);
+    shop.execute(&[&delete_marker()]);
+    shop.assert_reverted();
     shop.assert_next_start_is_correct();
 }
 
