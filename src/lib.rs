@@ -77,9 +77,11 @@
 //! fn archive_old_carts(_: &mut MysqlConnection) -> QueryResult<usize> { todo!() }
 //! ```
 //!
-//! Give the job the pooled connection itself, as in `job.run(&mut pooled_conn, |conn| work(conn))`. Your `work` can
-//! take `&mut MysqlConnection`. But don't pass that type to `run`, or the pool keeps its connection to a read-only
-//! server after a failover.
+//! If your connection comes from a pool, pass the pooled connection itself to `run`, as `tick` does. When a server has
+//! become read-only in a failover and refuses to record a run, the job then [makes the pool replace that
+//! connection](docs::servers_and_proxies#pools-after-a-demotion). If you pass the `&mut MysqlConnection` inside it, as
+//! in `job.run(&mut *pooled, …)`, the job can't tell that there is a pool, so the pool keeps its connection to the
+//! read-only server. The functions that your closure calls can still take a `&mut MysqlConnection`.
 //!
 //! # Where to go next
 //!
