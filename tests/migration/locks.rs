@@ -2,7 +2,7 @@
 
 use std::{thread, time::Duration};
 
-use diesel::connection::SimpleConnection;
+use diesel::{RunQueryDsl, connection::SimpleConnection, dsl::sql, sql_types::Text};
 use diesel_migrations::{HarnessWithOutput, MigrationHarness};
 use diesel_named_lock::{
     NamedLock, NamedLockError,
@@ -69,11 +69,10 @@ fn the_longest_database_name_has_a_valid_lock_and_letter_case_is_ignored() {
 #[test]
 fn the_guides_query_returns_the_locks_name_unless_the_databases_name_has_other_characters() {
     let query = ["SELECT CONCAT(", "FROM (SELECT"].map(guides_sql).join(" ");
-    for (prefix, matches) in [("shop", 1), ("My_Shop_2", 1), ("my$shop", 0)] {
+    for (prefix, matches) in [("shop", true), ("My_Shop_2", true), ("my$shop", false)] {
         let database = database_named(format!("{prefix}_{}", unique_name("lock")));
-        let name = lock_name(&database);
-        let compare = format!("SELECT COUNT(*) AS number FROM ({query}) AS guide WHERE HEX(lock_name) = HEX('{name}')");
-        assert_eq!(number(&mut database.connect(), &compare), Some(matches), "{name}");
+        let name: String = sql::<Text>(&query).get_result(&mut database.connect()).unwrap();
+        assert_eq!(name == lock_name(&database), matches, "{name}");
     }
 }
 
