@@ -10,4 +10,5 @@ mod proxies;
 mod sections;
 mod service;
 mod sql_and_grants;
+mod transactions;
 mod web_service;

@@ -138,7 +138,10 @@ impl<C: AnyConnection> NamedLockGuard<C> {
     ///
     /// As in [`run_transaction`](NamedLock::run_transaction), the crate retries an interrupted `ROLLBACK`, and
     /// [clears the statement cache](crate::docs::transactions#after-a-failed-statement) after a failed statement. So
-    /// `work` may retry a query that has failed directly on the guard, unless you have your own `Instrumentation`.
+    /// `work` may retry a query that has failed directly on the guard.
+    ///
+    /// With [your own `Instrumentation`](crate::docs::transactions#with-your-own-instrumentation), the crate can't see
+    /// that a query has failed directly on the guard, so clear the cache yourself before that query runs again.
     ///
     /// # Errors
     ///

@@ -71,10 +71,11 @@ use crate::{
 ///   `test_on_check_out(true)`, which is r2d2's default. Run that pool's sections with [`with_named_lock_transaction`].
 ///   Otherwise a section can read the snapshot of an earlier `SELECT`, and lose updates.
 ///
-/// A pool that hands out its connections [with autocommit off](crate::docs::servers_and_proxies#server-settings) keeps
-/// them. The manager reads the pool's setting once, when r2d2 first tests a connection at checkout, so build a new pool
-/// if you change that setting. With `test_on_check_out(false)`, or if the read fails, the manager uses the server's
-/// global setting instead. So keep the checkout test on if a customizer or `init_connect` sets autocommit.
+/// A pool that hands out its connections [with autocommit
+/// off](crate::docs::servers_and_proxies#sessions-without-autocommit) keeps them. The manager reads the pool's setting
+/// once, when r2d2 first tests a connection at checkout, so build a new pool if you change that setting. With
+/// `test_on_check_out(false)`, or if the read fails, the manager uses the server's global setting instead. So keep the
+/// checkout test on if a customizer or `init_connect` sets autocommit.
 ///
 /// If the leak can come from a section of a [`NamedLockPool`](super::NamedLockPool#raw-sql), also set
 /// [`max_hand_offs(0)`](super::NamedLockPoolBuilder::max_hand_offs). Otherwise later sections can lose their writes.

@@ -14,6 +14,8 @@ pub mod async_leader {
     include!("async_leader.rs");
 }
 pub mod bounded_run;
+pub mod clean_pool;
+pub mod committed;
 pub mod email;
 pub mod error_type;
 pub mod front_page {
@@ -147,6 +149,8 @@ fn each_copied_recipe_appears_verbatim_in_its_guide() {
         ("async_helper", "docs/async.md"),
         ("async_leader", "src/leadership/nonblocking.rs"),
         ("bounded_run", "docs/jobs.md"),
+        ("clean_pool", "docs/pools.md"),
+        ("committed", "docs/transactions.md"),
         ("email", "docs/names.md"),
         ("error_type", "docs/errors.md"),
         ("front_page", "src/lib.rs"),
@@ -168,9 +172,12 @@ fn each_copied_recipe_appears_verbatim_in_its_guide() {
         ("waiting_switch", "docs/jobs.md"),
         ("web_service", "README.md"),
     ] {
-        let text = read(page).replace("//! ", "").replace("//!", "").replace("    /// ", "");
-        // In the documentation of a top-level item, the comment markers are not indented.
-        let text = if page.ends_with(".rs") { text.replace("\n/// ", "\n").replace("\n///", "\n") } else { text };
+        let mut text = read(page);
+        if page.ends_with(".rs") {
+            text = text.replace("//! ", "").replace("//!", "").replace("    /// ", "");
+            // In the documentation of a top-level item, the comment markers are not indented.
+            text = text.replace("\n/// ", "\n").replace("\n///", "\n");
+        }
         assert!(text.contains(&read(&format!("tests/guides/copied/{recipe}.rs"))), "{recipe} is not in {page}");
     }
 }
