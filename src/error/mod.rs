@@ -369,7 +369,8 @@ impl NamedLockError {
     ///
     /// The result is `true` for [`Lost`](Self::Lost), [`ConnectionSwapped`](Self::ConnectionSwapped) and
     /// [`TransactionLeftOpen`](Self::TransactionLeftOpen). It is also `true` for [`Database`](Self::Database), which
-    /// comes from the closure itself or from the `BEGIN` or `COMMIT` around the closure.
+    /// comes from the closure itself or from the `BEGIN` or `COMMIT` around the closure. So after a failed `BEGIN`, the
+    /// result is `true` although the closure has not run.
     ///
     /// ```
     /// use diesel_named_lock::NamedLockError;

@@ -4,7 +4,7 @@
 use std::{error::Error, sync::mpsc, time::Duration};
 
 use diesel::{
-    connection::{Instrumentation, InstrumentationEvent},
+    connection::{Instrumentation, InstrumentationEvent, SimpleConnection},
     dsl::sql,
     prelude::*,
     sql_types::{Nullable, Text},
@@ -15,7 +15,7 @@ use diesel_named_lock::{
     nonblocking,
     permits::SharedLock,
 };
-use testkit::{common::*, formats::database_of};
+use testkit::{backend::DbConnection, common::*, database::database, formats::database_of};
 
 const PAGE: &str = include_str!("../../docs/sql-and-grants.md");
 
@@ -102,4 +102,19 @@ fn each_feature_works_with_its_documented_grants_and_needs_all_of_them() {
             assert_eq!(outcome.is_ok(), withheld.is_none(), "{feature} without {withheld:?}: {outcome:?}");
         }
     }
+}
+
+diesel::table! { origin { id -> Integer } }
+
+#[test]
+fn a_query_that_was_cached_before_use_reads_the_current_database_after_the_first_section() {
+    let (old, new) = (database(), database());
+    old.connect().batch_execute("CREATE TABLE origin AS SELECT 1 AS id").unwrap();
+    new.connect().batch_execute("CREATE TABLE origin AS SELECT 2 AS id").unwrap();
+    let read = |conn: &mut DbConnection| origin::table.select(origin::id).first::<i32>(conn);
+    let conn = &mut old.connect();
+    assert_eq!(read(conn), Ok(1));
+    conn.batch_execute(&format!("USE {}", new.name)).unwrap();
+    assert_eq!(read(conn), Ok(1));
+    assert_eq!(NamedLock::new(unique_name("use")).unwrap().run(conn, read), Ok(2));
 }
