@@ -63,6 +63,8 @@
 //!   the last commits. They may also be lost in a power failure if `innodb_flush_log_at_trx_commit` is not 1 (MySQL
 //!   manual, "InnoDB Startup Options"). After such an event, [raise the
 //!   tokens](crate::docs::fencing#repairing-the-table-of-tokens).
+//! * **Tokens start at 1 again if a lock gets a new name**, unless you [continue the old
+//!   sequence](crate::docs::fencing#when-a-lock-gets-a-new-name).
 //! * **Tokens ignore the letter case of the lock's name.** `Report` and `report` share one sequence of tokens, because
 //!   they are the same lock on MySQL. On MariaDB they are two locks, so a write may be refused unnecessarily, but a
 //!   stale write is never accepted because of this.

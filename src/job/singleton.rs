@@ -267,6 +267,9 @@ impl SingletonJob {
     /// If a host vanishes while it records the start of a run, no run for another key can start until that host's
     /// [`idle_limit`](Self::idle_limit) has expired.
     ///
+    /// Each key's lock has its own sequence of fencing tokens. If you add this option to a job that uses tokens,
+    /// [continue the old sequence](crate::docs::fencing#when-a-lock-gets-a-new-name).
+    ///
     /// This option can't be combined with `at_most_every`.
     pub fn lock_per_key(mut self) -> Self {
         self.has_key_lock = true;
@@ -280,7 +283,8 @@ impl SingletonJob {
     /// By default, the lock has the job's name and belongs to the whole server.
     ///
     /// **Machines with and without `per_database` use different locks.** [The
-    /// guide](crate::docs::jobs#several-databases) explains how to switch.
+    /// guide](crate::docs::jobs#several-databases) explains how to switch. If the job uses fencing tokens, they
+    /// [start at 1 again](crate::docs::fencing#when-a-lock-gets-a-new-name) under the new lock.
     ///
     /// Databases whose names differ only in letter case share their locks. Before a call acquires the lock, it queries
     /// the name of the connection's database. It returns [`JobError::NoLedger`] if no database is selected.
@@ -379,6 +383,8 @@ impl SingletonJob {
     /// become due again by itself. To allow another run, call [`make_due`](Self::make_due).
     ///
     /// By default, the job is immediately due again after a failure, and runs the next time that a machine calls it.
+    ///
+    /// This option can't be combined with `retry_backoff` or `max_attempts`.
     pub fn no_retry_after_failure(mut self) -> Self {
         self.policy.no_retry_after_failure = true;
         self

@@ -9,6 +9,20 @@ use testkit::{
 
 use crate::{fixture::*, run_as_job::Job};
 
+const SPARE_TOKEN: &str = "docs/fencing.md#taking-a-spare-token";
+
+/// Returns the guide's command line that takes a spare token for `lock`, and prints it.
+fn spare_token_line(lock: &str) -> String {
+    guides_code(SPARE_TOKEN, "named-lock run").replacen("NAME", lock, 1)
+}
+
+/// Runs `script` against the job's database, and returns the token that it prints.
+#[track_caller]
+fn printed_token(job: &Job, script: &str) -> u64 {
+    let ran = Program::start(shell(script).env("DATABASE_URL", &job.0.url)).finish();
+    ran.stdout.trim().parse().expect(&ran.stderr)
+}
+
 #[test]
 fn the_advised_switch_to_calendar_dates_runs_nothing_twice_and_is_monitored() {
     for (period, format, unit, last_day, next_day) in [
@@ -108,12 +122,41 @@ fn the_advice_for_a_dropped_table_keeps_the_tokens_of_all_locks_rising_and_a_job
     let refused = run(&locks[0], "v2");
     assert_eq!((refused.status, &*refused.stdout), (69, ""));
     assert_short(&refused.stderr);
-    assert_guide_says(&refused.stderr, &["up.sql", "every lock", "`-x`", "no job options", "UPDATE named_lock_fences"]);
+    assert_guide_says(&refused.stderr, &["up.sql", "every lock", "spare token", "UPDATE named_lock_fences"]);
+    assert_guide_says(&SPARE_TOKEN, &["`-x`", "no job options"]);
     conn.batch_execute(include_str!("../../migrations/00000000000001-namedlock_create_named_lock_fences/up.sql"))
         .unwrap();
     for lock in &locks {
-        assert_eq!(call(&guides_code(&refused.stderr, "named-lock run").replace("NAME", lock)).status, 0);
+        assert_eq!(call(&spare_token_line(lock)).status, 0);
     }
     conn.batch_execute(&guides_code(&refused.stderr, "UPDATE")).unwrap();
     assert_eq!(locks.each_ref().map(|lock| run(lock, "v2").stdout), ["1000002\n"; 2]);
+}
+
+#[test]
+fn the_guides_script_takes_a_spare_token_for_a_key_and_leaves_the_key_due() {
+    let job = Job::new();
+    let (_, rest) = include_str!("../../docs/fencing.md").split_once("```sh\n").unwrap();
+    let (script, _) = rest.split_once("```").unwrap();
+    // The unique part comes last, because only the start of the text appears in the lock's name.
+    let [key, forgotten] = ["7 %s/ö€", "8"].map(|key| format!("'{key}:{}'", job.0.name));
+    assert_eq!(printed_token(&job, &script.replace("shop:invoices", "İz:Mir").replace("2026-11-24", &key)), 1);
+    job.0.connect().batch_execute(&guides_code("docs/fencing.md#repairing-the-table-of-tokens", "UPDATE")).unwrap();
+    let line =
+        |key| format!("named-lock run --fenced --lock-per-key --once-for {key} İz:Mir printenv NAMED_LOCK_TOKEN");
+    assert_eq!([key, forgotten].map(|key| printed_token(&job, &line(key))), [1_000_002, 1]);
+}
+
+#[test]
+fn the_advice_for_a_renamed_lock_continues_its_tokens_and_changes_no_other_lock() {
+    let job = Job::new();
+    let token = |lock: &str| printed_token(&job, &spare_token_line(lock));
+    for (option, suffix) in [("", ""), ("-x", ":shared#wait")] {
+        let [old, new] = ["Old", "New"].map(|name| format!("{option} {}:{name}", job.0.name));
+        assert_eq!([token(&old), token(&old), token(&new)], [1, 2, 1]);
+        let raise = guides_code("docs/fencing.md#when-a-lock-gets-a-new-name", "UPDATE");
+        let row = format!("{}:new{suffix}", job.0.name);
+        job.0.connect().batch_execute(&raise.replace("OLD_TOKEN", "2").replace("NEW_ROW", &row)).unwrap();
+        assert_eq!([token(&new), token(&old)], [4, 3]);
+    }
 }

@@ -84,3 +84,25 @@ fn the_guides_recipe_for_switching_to_per_database_holds_both_locks() {
         assert_eq!(outcome.unwrap(), Some(RAN));
     }
 }
+
+#[test]
+fn the_guides_steps_continue_the_fencing_tokens_after_a_switch_to_per_database() {
+    use diesel_named_lock::fence::next_token;
+    use testkit::manual::guides_code;
+
+    let database = database_with_ledger();
+    let mut conn = database.connect();
+    conn.batch_execute(include_str!("../../migrations/00000000000001-namedlock_create_named_lock_fences/up.sql"))
+        .unwrap();
+    let token = |name: &LockName| {
+        database.connect().with_named_lock(name, AMPLE_TIME, |conn| next_token(conn, name)).unwrap().get()
+    };
+    for job in jobs().map(SingletonJob::per_database) {
+        let (old, new) = (job.lock_name(), job.lock_name_on(&mut conn).unwrap());
+        assert_eq!([token(&old), token(&old), token(&new)], [1, 2, 1]);
+        let raise = guides_code("docs/fencing.md#when-a-lock-gets-a-new-name", "UPDATE");
+        conn.batch_execute(&raise.replace("OLD_TOKEN", "2").replace("NEW_ROW", new.as_str())).unwrap();
+        let outcome = job.run(&mut conn, |conn| Ok::<_, JobError>(next_token(conn, &new).unwrap().get()));
+        assert_eq!(outcome.unwrap(), JobOutcome::Ran(4));
+    }
+}

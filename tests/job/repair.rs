@@ -50,13 +50,43 @@ fn an_empty_run_at_the_latest_advised_time_leaves_the_next_period_due() {
     assert_eq!(assert_runs(&job, &mut conn).period, Some(time(DAY)..time(2 * DAY)));
 }
 
+#[test]
+fn after_the_period_or_interval_of_an_unrecorded_run_an_empty_run_would_replace_the_next_run() {
+    let database = database_with_ledger();
+    let mut conn = database.connect();
+    for records_by_hand in [false, true] {
+        for plain in [job("period").once_per(DAY), job("interval").at_most_every(DAY)] {
+            let job = plain.clone().max_attempts(1);
+            assert_guide_says(&run_unrecorded(&job, &database), &["already over, go to step 7", "7. Resume"]);
+            set_clock(&mut conn, DAY + HOUR);
+            if records_by_hand {
+                assert_runs(&plain, &mut conn);
+            }
+            assert_eq!(run(&job, &mut conn).unwrap() == RAN, !records_by_hand);
+        }
+    }
+}
+
+#[test]
+fn a_key_that_failed_with_no_retry_after_failure_runs_again_without_that_option() {
+    let (database, plain) = (database_with_ledger(), job("failed").once_for(1));
+    let (mut conn, job) = (database.connect(), plain.clone().no_retry_after_failure());
+    job.run(&mut conn, |_| Err::<(), _>(diesel::result::Error::NotFound)).unwrap_err();
+    assert_eq!(run(&job, &mut conn).unwrap(), JobOutcome::NotDue { next: None });
+    assert_runs(&plain, &mut conn);
+    assert!(!database.status(&job).given_up);
+}
+
 /// A wait for the lock could last into the next period, which the empty run would then mark as done.
 #[test]
 fn an_empty_run_does_not_wait_for_the_lock_and_leaves_the_next_period_due() {
     let (database, plain) = (database_with_ledger(), job("waiting").once_per(DAY));
     let job = plain.clone().wait_for_lock(AMPLE_TIME);
     let message = run_unrecorded(&job, &database);
-    assert_guide_says(&message, &["leave out `wait_for_lock`", "If the lock is busy", "step 2"]);
+    assert_guide_says(
+        &message,
+        &["leave out `wait_for_lock`", "go back to step 3", "If the lock is busy", "Resume the timers"],
+    );
     let (mut conn, mut other_host) = (database.connect(), database.connect());
     assert_eq!(get_lock(&mut other_host, job.name().as_str(), 60), Some(1));
     set_clock(&mut conn, DAY - MINUTE);
