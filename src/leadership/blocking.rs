@@ -367,7 +367,8 @@ impl<C: AnyConnection> Leadership<C> {
     ///
     /// Returns `None` if the leader's database has no table for [fencing tokens](crate::fence). Also returns `None` if
     /// the account lacks a [grant](crate::docs::sql_and_grants#grants) on that table, in which case the previous
-    /// leader's token stays valid.
+    /// leader's token stays valid, so that leader can still pass its checks and write. If you rely on terms, treat
+    /// `None` as an error, and don't start the work.
     #[cfg(feature = "fence")]
     #[must_use]
     pub fn term(&self) -> Option<FencingToken> {
