@@ -27,6 +27,9 @@ const MANUAL: &str = include_str!("../../docs/cli.md");
 /// The step that does the work in the backup script of docs/cli.md.
 const DUMP_STEP: &str = r#"/srv/shop/dump | gzip >"$new""#;
 
+/// The exit status after the backup script's `ERR` trap has killed the script with SIGVTALRM.
+const KILLED_BY_TRAP: i32 = 154;
+
 /// Finds the line of docs/cli.md that begins with `prefix`, and returns the rest of that line together with a temporary
 /// folder. The folder replaces `/srv/shop` in the line. It contains a link named `program`, which points to the test
 /// script `script`.
@@ -99,8 +102,9 @@ impl BackupHosts {
 
     /// Changes the crontab line as docs/cli.md advises for certain days.
     fn use_date_as_key(&mut self) {
-        let key = MANUAL.split('`').find(|code| code.starts_with("--once-for") && code.contains(r"\%")).expect("a key");
-        self.replace_options("--once-per", "--retry-backoff", key);
+        let line = MANUAL.lines().find_map(|line| line.strip_prefix("*/10 2-23 * * 1-5 ")).expect("a line");
+        let options = line.find("--require-writable").unwrap()..line.find(" --max-time").unwrap();
+        self.replace_options("--require-writable", "--max-time", &line[options]);
     }
 
     /// Replaces the options from `first` up to, but not including, `next`.
@@ -189,7 +193,7 @@ fn the_worker_of_a_killed_step_in_the_backup_script_is_stopped_before_the_retry(
         hosts.line += " 3>&1";
         hosts.assert_call("ROWS=old", 0, "ping\n", "old");
         hosts.let_minutes_pass(24 * 60);
-        assert_killed_dump_leaves_no_worker(&hosts, 128 + 15);
+        assert_killed_dump_leaves_no_worker(&hosts, KILLED_BY_TRAP);
         hosts.assert_call("ROWS=early", 0, "", "old");
         hosts.let_minutes_pass(10);
         hosts.assert_call("ROWS=new", 0, "ping\n", "new");
@@ -201,22 +205,54 @@ fn the_worker_of_a_killed_step_is_stopped_if_the_backup_script_also_has_the_guid
     let step = MANUAL.split('`').find(|code| code.starts_with("trap ") && code.contains("./step")).expect("a trap");
     let mut hosts = BackupHosts::with_step(&step.replace("./step", "/srv/shop/dump"));
     hosts.line += " 3>&1";
-    assert_killed_dump_leaves_no_worker(&hosts, 128 + 15);
+    assert_killed_dump_leaves_no_worker(&hosts, KILLED_BY_TRAP);
     assert_eq!(fs::read_dir(hosts.folder.path().join("backups")).unwrap().count(), 0, "a temporary file is left");
 }
 
-/// git fails with 128, and ssh with 255. The other statuses stand for SIGILL, SIGABRT, SIGBUS, SIGFPE, SIGKILL,
-/// SIGSEGV, SIGTERM and SIGXCPU.
+#[test]
+fn the_worker_of_a_killed_step_in_a_subshell_is_stopped_if_the_backup_script_traps_term() {
+    let mut hosts = BackupHosts::with_step(&format!("set -E; trap 'exit 1' TERM; ({DUMP_STEP}; true)"));
+    hosts.line += " 3>&1";
+    assert_killed_dump_leaves_no_worker(&hosts, KILLED_BY_TRAP);
+}
+
+#[test]
+fn the_exit_trap_of_the_backup_script_sees_a_failure_after_a_killed_step() {
+    let hosts = BackupHosts::with_step("trap 'echo status $?' EXIT; sh -c 'kill -9 $$'");
+    let ended = hosts.start("").finish();
+    assert_eq!((ended.status, &*ended.stdout), (KILLED_BY_TRAP, "status 1\n"), "{}", ended.stderr);
+}
+
+#[test]
+fn the_exit_trap_of_the_backup_script_can_see_a_success_if_the_script_itself_gets_term() {
+    let hosts = BackupHosts::with_step("trap 'echo status $?' EXIT; sh -c 'kill $PPID'");
+    let ended = hosts.start("").finish();
+    assert_eq!((ended.status, &*ended.stdout), (128 + 15, "status 0\n"), "{}", ended.stderr);
+}
+
+#[test]
+fn an_exit_trap_that_waits_for_a_killed_process_finishes_only_if_it_discards_the_status() {
+    let advised = MANUAL.split('`').find(|code| code.starts_with("wait ")).expect("a wait");
+    for (wait, expected) in [(advised, (0, "ping\ncleaned\n")), ("wait $pid", (KILLED_BY_TRAP, "ping\n"))] {
+        let step = format!("sh -c 'kill $$' & pid=$!; trap 'set +e; {wait}; echo cleaned' EXIT");
+        let hosts = BackupHosts::with_step(&step);
+        let ended = hosts.start("").finish();
+        assert_eq!((ended.status, &*ended.stdout), expected, "{}", ended.stderr);
+    }
+}
+
+/// ssh fails with 255, git with 128 or 129, and `read -t` with 142. The statuses in `killed` stand for SIGQUIT,
+/// SIGTRAP, SIGKILL, SIGSEGV, SIGTERM, SIGXCPU, SIGXFSZ and SIGSYS, and include both ends of the trap's ranges.
 #[test]
 fn the_backup_script_stops_its_daemon_after_a_killed_step_but_not_after_an_ordinary_failure() {
     // The command substitution ends only once the daemon has its own session.
     let start_daemon = r#"echo "daemon=$(setsid -f sh -c 'echo $$; exec sleep 600 >/dev/null');""#;
     let hosts = BackupHosts::with_step(&format!("{start_daemon}\n{DUMP_STEP}"));
-    let killed = [132, 134, 135, 136, 137, 139, 143, 152];
-    for status in [255, 128].into_iter().chain(killed) {
+    let killed = [131, 133, 137, 139, 143, 152, 153, 159];
+    for status in [255, 128, 129, 130, 142].into_iter().chain(killed) {
         let mut host = hosts.start(&format!("DUMP_STATUS={status}"));
         let daemon = pid(&host, "daemon");
-        let expected = if killed.contains(&status) { (128 + 15, false) } else { (status, true) };
+        let expected = if killed.contains(&status) { (KILLED_BY_TRAP, false) } else { (status, true) };
         assert_eq!((host.status(), kill_if_running(daemon)), expected, "{status}: {}", host.stderr);
         hosts.let_minutes_pass(24 * 60);
     }
@@ -275,6 +311,48 @@ fn the_job_of_the_crontab_line_can_be_run_again_by_hand_after_a_failure_and_afte
     hosts.assert_call("ROWS=second", 0, "", "first");
     hosts.replace_options("--once-per", "--max-time", "--once-for again");
     hosts.assert_call("ROWS=third", 0, "ping\n", "third");
+}
+
+#[test]
+fn the_line_that_redoes_a_period_passes_that_period_to_the_command_once_for_each_key() {
+    let (arguments, folder) = recipe("named-lock run --env-file ", "report", "period");
+    let database = database();
+    init(&database, &[]);
+    fs::write(folder.path().join(".env"), format!("DATABASE_URL={}\n", database.url)).unwrap();
+    let line = format!("named-lock run --env-file {arguments}").replace(" report ", &format!(" {} ", database.name));
+    let period = "2027-01-01T02:00:00Z";
+
+    let run = |line: &str| {
+        let ended = finish(shell(line));
+        (ended.status, ended.stdout)
+    };
+    assert_eq!(run(&line), (0, format!("{period}\n")));
+    assert_eq!(run(&line), (75, String::new()));
+    assert_eq!(run(&line.replace("redo-1", "redo-2")), (0, format!("{period}\n")));
+
+    // The variable does not reach the command if it is set before `named-lock`.
+    let env = format!("env NAMED_LOCK_PERIOD={period}");
+    let misplaced = format!("{env} {}", line.replace(&env, "").replace("redo-1", "redo-3"));
+    assert_eq!(run(&misplaced), (0, "\n".to_owned()));
+}
+
+#[test]
+fn the_sql_that_uses_the_period_deletes_only_earlier_rows_in_a_session_with_a_local_time_zone() {
+    let argument = MANUAL.lines().find_map(|line| line.strip_prefix("mysql shop -e ")).expect("the SQL");
+    let sql = finish(shell(&format!("NAMED_LOCK_PERIOD=2027-01-01T02:00:00Z; echo {argument}"))).stdout;
+    let database = database();
+    let conn = &mut database.connect();
+    conn.batch_execute(
+        "CREATE TABLE carts (id BIGINT PRIMARY KEY, expires_at TIMESTAMP NULL);
+         SET time_zone = '+05:00';
+         INSERT INTO carts VALUES (1, '2027-01-01 06:59:59'), (2, '2027-01-01 07:00:00')",
+    )
+    .unwrap();
+    let (_, without_time_zone) = sql.split_once(';').expect("two statements");
+    for (sql, first_remaining) in [(without_time_zone, 1), (&sql, 2)] {
+        conn.batch_execute(sql).unwrap();
+        assert_eq!(number(conn, "SELECT MIN(id) AS number FROM carts"), Some(first_remaining), "{sql}");
+    }
 }
 
 /// Returns two settings of `TZ` whose dates are a day apart. It is about noon in both time zones, so neither date
