@@ -221,6 +221,12 @@ type Turn = line::Turn<LockName, Infallible>;
 /// node](crate::docs::quorum#the-home). If the home is demoted while the closure runs, the closure's writes fail.
 /// [`QuorumGuard::with_home`] tells you which node is the home.
 ///
+/// **On a primary with replicas, use `for_update()` for every read that a write depends on.** During a switchover, a
+/// plain read can return a stale value from a lagging replica. If that replica is promoted before the closure writes,
+/// the write succeeds and overwrites a newer value. A read-only node refuses `SELECT … FOR UPDATE`, provided that
+/// `read_only` applies to your account. [The guide](crate::docs::quorum#a-primary-with-replicas) has an example, and
+/// shows how to recognise the refusal, for which [`QuorumError::is_transient`] is `false`.
+///
 /// If the quorum's own sections are using all connections of the pools, a new section waits. It returns
 /// [`NoMajority`](QuorumError::NoMajority) if its timeout expires first. If other code is using all connections of the
 /// home's pool, a section waits for a free connection until its timeout or its idle limit has passed. The section then
@@ -264,6 +270,8 @@ type Turn = line::Turn<LockName, Infallible>;
 ///   token](crate::docs::fencing) from a single table that all nodes share. If all closures run on the same
 ///   [`required_home`](QuorumBuilder::required_home), the lock on that node keeps them from overlapping, just as a
 ///   single-server lock does.
+/// * `Ok` does not mean that the closure's commits have been replicated. If the primary crashes and a replica is
+///   promoted, the commits that had not reached that replica are lost, as they would be without this crate.
 /// * **All programs must use the same nodes.** They must give the same names to the same servers, and connect to each
 ///   server directly. A virtual IP address, a DNS name or a proxy that points to another server after a failover is
 ///   **not safe**. This crate stops using a node whose pool connects to a different server than before, but it can only

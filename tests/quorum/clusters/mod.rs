@@ -3,6 +3,7 @@
 mod galera;
 mod group;
 mod replicas;
+mod switchover;
 
 use std::{
     sync::{

@@ -35,6 +35,11 @@ pub fn pause_replication(replica: &Server) {
     connect_to(replica).batch_execute(&format!("STOP {} SQL_THREAD", replica_keyword(replica))).unwrap();
 }
 
+/// Lets `replica` apply the primary's changes again, after [`pause_replication`].
+pub fn resume_replication(replica: &Server) {
+    connect_to(replica).batch_execute(&format!("START {} SQL_THREAD", replica_keyword(replica))).unwrap();
+}
+
 /// Stops replication on `replica`, and makes it writable.
 pub fn promote(replica: &Server) {
     let word = replica_keyword(replica);

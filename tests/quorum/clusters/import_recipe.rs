@@ -1,0 +1,24 @@
+use diesel::{prelude::*, r2d2::ConnectionManager, result::Error::DatabaseError};
+use diesel_named_lock::{NamedLock, NamedLockError, quorum::{Quorum, QuorumError}};
+
+diesel::table! { imports { id -> Integer, next_batch -> BigInt } }
+
+pub fn import_next_batch(quorum: &Quorum<ConnectionManager<MysqlConnection>>) -> Result<(), QuorumError> {
+    quorum.run(&NamedLock::from_static("shop:import"), |conn| {
+        conn.transaction(|conn| {
+            let import = imports::table.find(1);
+            // A read-only node refuses this read, instead of returning a number that may be stale.
+            let batch: i64 = import.select(imports::next_batch).for_update().first(conn)?;
+            import_batch(conn, batch)?;
+            diesel::update(import).set(imports::next_batch.eq(batch + 1)).execute(conn)?;
+            Ok(())
+        })
+    })
+}
+
+/// Diesel does not expose error numbers, so this looks for the name of the server's option in the message.
+/// That name is `--read-only` or `--super-read-only`, and is not translated.
+pub fn home_was_read_only(error: &QuorumError) -> bool {
+    matches!(error, QuorumError::Lock(NamedLockError::Database(DatabaseError(_, info)))
+        if info.message().contains("-read-only"))
+}

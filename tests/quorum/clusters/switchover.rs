@@ -1,0 +1,102 @@
+//! Tests the guide's recipe for a planned switchover, during which the home is a lagging replica that is then promoted.
+
+use std::{cell::Cell, rc::Rc};
+
+use diesel::r2d2::Pool;
+use testkit::{
+    clusters::replicas::{pause_replication, primary_and_replicas, promote, resume_replication},
+    common::PATIENCE,
+};
+
+use self::recipe::{home_was_read_only, import_next_batch, imports};
+use super::*;
+
+mod recipe {
+    // This shadows the type in Diesel's prelude, so that the recipe also runs on the MariaDB backend.
+    use testkit::backend::DbConnection as MysqlConnection;
+
+    fn import_batch(_: &mut MysqlConnection, _: i64) -> QueryResult<()> {
+        super::finish_switchover();
+        Ok(())
+    }
+
+    include!("import_recipe.rs");
+}
+
+thread_local! {
+    /// The servers of a switchover that has begun. The recipe's work finishes that switchover, so that the promotion
+    /// falls between the recipe's read and its write.
+    static SWITCHOVER: Cell<Option<Rc<[Server; 3]>>> = const { Cell::new(None) };
+}
+
+/// Lets the first node catch up and promotes it, if a switchover has begun.
+fn finish_switchover() {
+    if let Some(servers) = SWITCHOVER.take() {
+        resume_replication(&servers[0]);
+        wait_until("the replica to catch up", || next_batch(&servers[0]) == next_batch(&servers[2]));
+        promote(&servers[0]);
+    }
+}
+
+fn next_batch(server: &Server) -> Option<i64> {
+    number(&mut connect_to(server), "SELECT next_batch AS number FROM test.imports")
+}
+
+/// Builds a quorum with the guide's pools, and with an account that `read_only` applies to.
+fn client(servers: &[Server; 3]) -> TestQuorum {
+    let pool =
+        |url: &str| Pool::builder().min_idle(Some(0)).build_unchecked(Manager::new(url.replacen("root", "app", 1)));
+    builder_for_pools(&urls(servers).map(pool)).answer_within(PATIENCE).build().unwrap()
+}
+
+#[test]
+fn a_switchover_refuses_a_read_for_update_but_loses_an_update_after_a_plain_read() {
+    let [primary, lagging, other] = primary_and_replicas();
+    let setup = "CREATE USER app; GRANT ALL ON test.* TO app;
+        CREATE TABLE test.imports (id INT PRIMARY KEY, next_batch BIGINT NOT NULL);
+        INSERT INTO test.imports VALUES (1, 0)";
+    connect_to(&primary).batch_execute(setup).unwrap();
+    let servers = Rc::new([lagging, other, primary]);
+    let [lagging, _, primary] = &*servers;
+    wait_for_table(&servers, "imports");
+    wait_for_rows(lagging, "imports", 1);
+    pause_replication(lagging);
+    import_next_batch(&client(&servers)).unwrap();
+    assert_eq!((next_batch(lagging), next_batch(primary)), (Some(0), Some(1)));
+
+    set_read_only(primary, "ON");
+    SWITCHOVER.set(Some(servers.clone()));
+    let quorum = client(&servers);
+    let assert_refused = |quorum: &TestQuorum| {
+        let error = import_next_batch(quorum).expect_err("the stale number must not be written back");
+        assert!(home_was_read_only(&error) && !error.is_transient(), "{error:?}");
+    };
+    assert_refused(&quorum);
+    // A retry repeats the failed query on the same pooled connection.
+    assert_refused(&quorum);
+    if !lagging.product().is_mariadb() {
+        connect_to(lagging).batch_execute("SET GLOBAL super_read_only = ON").unwrap();
+        assert_refused(&patient_quorum_of(&servers));
+    }
+
+    let with_plain_read = quorum.run(&lock("shop:import"), |conn| {
+        conn.transaction(|conn| {
+            let batch: i64 = imports::table.select(imports::next_batch).first(conn)?;
+            finish_switchover();
+            Outcome::Ok(diesel::update(imports::table).set(imports::next_batch.eq(batch + 1)).execute(conn)?)
+        })
+    });
+    with_plain_read.unwrap();
+    assert_eq!(next_batch(lagging), Some(1), "two sections returned `Ok`, but one increment is lost");
+
+    import_next_batch(&quorum).unwrap();
+    assert_eq!(next_batch(lagging), Some(2));
+
+    connect_to(lagging).batch_execute("DROP TABLE test.imports").unwrap();
+    assert!(!home_was_read_only(&import_next_batch(&quorum).unwrap_err()));
+}
+
+#[test]
+fn the_guide_shows_the_tested_recipe_verbatim() {
+    assert!(include_str!("../../../docs/quorum.md").contains(include_str!("import_recipe.rs")));
+}
