@@ -267,7 +267,8 @@ impl SingletonJob {
     /// If a host vanishes while it records the start of a run, no run for another key can start until that host's
     /// [`idle_limit`](Self::idle_limit) has expired.
     ///
-    /// Each key's lock has its own sequence of fencing tokens. If you add this option to a job that uses tokens,
+    /// Each key's lock has its own sequence of fencing tokens, so a system that checks them must keep a separate
+    /// highest token for each key. If you add this option to a job that uses tokens,
     /// [continue the old sequence](crate::docs::fencing#when-a-lock-gets-a-new-name).
     ///
     /// This option can't be combined with `at_most_every`.

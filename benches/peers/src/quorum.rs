@@ -47,7 +47,7 @@ fn limited_pool(url: &str) -> Pool<Manager> {
 
 fn one_server(url: &str) -> Contender {
     let pool = pool(url);
-    timed("one server, checked out", move || {
+    timed("one server, including the pool checkout", move || {
         let mut conn = pool.get().expect("a connection");
         LOCK.run(&mut *conn, |_| Ok::<_, NamedLockError>(())).expect("a section");
     })

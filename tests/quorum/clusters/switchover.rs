@@ -80,6 +80,9 @@ fn a_switchover_refuses_a_read_for_update_but_loses_an_update_after_a_plain_read
     }
 
     let with_plain_read = quorum.run(&lock("shop:import"), |conn| {
+        conn.batch_execute("DO (SELECT next_batch FROM imports LOCK IN SHARE MODE)").expect("a replica allows it");
+        // With `innodb_snapshot_isolation`, which is on by default in MariaDB 11.8, the stale write fails instead.
+        conn.batch_execute("SET /*M!100618 innodb_snapshot_isolation = 0, */ autocommit = 1")?;
         conn.transaction(|conn| {
             let batch: i64 = imports::table.select(imports::next_batch).first(conn)?;
             finish_switchover();
