@@ -404,3 +404,27 @@ fn the_next_section_can_execute_a_cached_statement_that_has_failed() {
         assert_eq!(quorum.run(&unheld_lock(), succeeding_query), Ok(1.0));
     });
 }
+
+#[cfg(feature = "migrations")]
+#[test]
+fn locked_migrations_and_a_job_run_on_the_closures_connection() {
+    use diesel_named_lock::{
+        job::SingletonJob,
+        migration::{MIGRATIONS, MigrationExt},
+    };
+
+    let (quorum, name) = (quorum(), unique_name("nested"));
+    let (job, mut runs) = (SingletonJob::new(&name).unwrap().once_for("key"), 0);
+    for _ in 0..2 {
+        let section = quorum.run(&unheld_lock(), |conn| {
+            conn.batch_execute(&format!("CREATE DATABASE IF NOT EXISTS {name}; USE {name}"))?;
+            conn.run_pending_migrations_locked(MIGRATIONS, PATIENCE)?;
+            job.run(conn, |_| {
+                runs += 1;
+                anyhow::Ok(())
+            })
+        });
+        let _ = section.unwrap();
+    }
+    assert_eq!(runs, 1);
+}

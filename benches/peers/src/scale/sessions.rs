@@ -26,7 +26,7 @@ pub fn measure() -> Vec<Figure> {
         .expect("a private server; its connections need many open files: `ulimit -n 8192`");
     let figure = |size| {
         let rounds = [(); ROUNDS].map(|()| cpu_micros_per_section(&server, size));
-        Figure::new(TABLE, &server, format!("section, {size} sessions waiting (server only)"), &rounds, "µs")
+        Figure::new(TABLE, &server, format!("section, {size} sessions waiting (server's CPU only)"), &rounds, "µs")
     };
     SIZES.map(figure).into()
 }
