@@ -12,9 +12,13 @@ use crate::{
     common::{LONG_PATIENCE, connect, wait_at_most, wait_until},
 };
 
-/// Starts a cluster that has only one node.
+/// Starts a cluster that has only one node, and waits until that node is ready. A node accepts connections earlier, but
+/// then refuses most statements with error 1047.
 pub fn first_node() -> Server {
-    start_node(reserve_port(), &[], None)
+    let node = start_node(reserve_port(), &[], None);
+    let mut conn = connect_to(&node);
+    wait_at_most(LONG_PATIENCE, "the node to be ready", || status(&mut conn, "wsrep_ready") == "ON");
+    node
 }
 
 /// A Galera cluster of three nodes. The first node bootstraps it.
