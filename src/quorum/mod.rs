@@ -266,10 +266,11 @@ type Turn = line::Turn<LockName, Infallible>;
 /// # What it does not promise
 ///
 /// * **A section that loses its lock may overlap a section that ends as `Ok`**, because it keeps running until it
-///   notices the loss. To protect your data, write through the connection that the closure receives, or use a [fencing
-///   token](crate::docs::fencing) from a single table that all nodes share. If all closures run on the same
-///   [`required_home`](QuorumBuilder::required_home), the lock on that node keeps them from overlapping, just as a
-///   single-server lock does.
+///   notices the loss. To protect your data, use a [fencing token](crate::docs::fencing) from a single table that all
+///   nodes share. Alternatively, set the same [`required_home`](QuorumBuilder::required_home) in all programs, and
+///   write through the connection that the closure receives. The lock on that node then keeps the writes from
+///   overlapping, just as a single-server lock does. Without `required_home`, that connection may still be able to
+///   write while the next section runs on another node.
 /// * `Ok` does not mean that the closure's commits have been replicated. If the primary crashes and a replica is
 ///   promoted, the commits that had not reached that replica are lost, as they would be without this crate.
 /// * **All programs must use the same nodes.** They must give the same names to the same servers, and connect to each

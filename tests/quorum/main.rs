@@ -8,6 +8,7 @@ mod fixture;
 mod home;
 mod members;
 mod nodes;
+mod overlaps;
 mod refused;
 mod rivals;
 mod sections;

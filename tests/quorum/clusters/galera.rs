@@ -11,10 +11,14 @@ use diesel_named_lock::{
 };
 use testkit::{
     clusters::{galera::Cluster, kill_9, resume, stop},
-    common::{get_lock, skip, unique_name},
+    common::{PATIENCE, get_lock, skip, unique_name},
 };
 
 use super::*;
+use crate::overlaps::run_without_majority;
+
+const FENCES: &str = include_str!("../../../migrations/00000000000001-namedlock_create_named_lock_fences/up.sql");
+const NEWEST: &str = "SELECT CAST(MAX(token) AS SIGNED) AS number FROM named_lock_fences";
 
 static CLUSTER: SharedCluster<Cluster> = SharedCluster::new(Cluster::start);
 
@@ -165,8 +169,6 @@ fn two_suspended_nodes_cause_lost_and_no_majority_errors_in_time_and_are_used_ag
 #[test]
 fn a_fenced_write_either_fails_or_commits_before_another_node_issues_the_next_token() {
     const ROUNDS: u32 = 200;
-    const FENCES: &str = include_str!("../../../migrations/00000000000001-namedlock_create_named_lock_fences/up.sql");
-    const NEWEST: &str = "SELECT CAST(MAX(token) AS SIGNED) AS number FROM named_lock_fences";
 
     on_galera(|cluster| {
         let (name, table) = (unique_name("fenced"), create_replicated_table(&cluster.nodes, &cluster.nodes[0]));
@@ -196,5 +198,34 @@ fn a_fenced_write_either_fails_or_commits_before_another_node_issues_the_next_to
             assert!(seen == Some(1) || written.is_err(), "round {n}: it was written after the newer token");
         }
         holder.batch_execute("DROP TABLE named_lock_fences").unwrap();
+    });
+}
+
+#[test]
+fn fencing_stops_a_late_write_on_the_connection_of_a_section_that_has_lost_its_majority() {
+    on_galera(|cluster| {
+        let nodes = &cluster.nodes;
+        let quorum = || builder_for_urls(urls(nodes)).answer_within(PATIENCE).home("b").build().unwrap();
+        let (name, table) = (unique_name("late_write"), create_replicated_table(nodes, &nodes[0]));
+        let mut observer = connect_to(&nodes[0]);
+        observer.batch_execute(FENCES).unwrap();
+        wait_for_table(nodes, "named_lock_fences");
+        run_without_majority(nodes, &quorum(), &name, |conn| {
+            let token = fence::next_token(conn, &*name).expect("the session still holds the lock on its home");
+            wait_until("the token to arrive", || number(&mut observer, NEWEST) == Some(token.get() as i64));
+            let next = quorum().run(&lock(&name).no_wait(), |conn| Outcome::Ok(fence::next_token(conn, &*name)));
+            let newer = next.expect("a section on another home").expect("a token");
+            wait_until("the newer token to arrive", || number(conn, NEWEST) == Some(newer.get() as i64));
+
+            let insert = format!("INSERT INTO {table} VALUES (1)");
+            let fenced = conn.transaction(|conn| {
+                fence::check(conn, &*name, token)?;
+                Ok(conn.batch_execute(&insert)?)
+            });
+            assert!(matches!(fenced, Err(FenceError::Stale { .. })), "{fenced:?}");
+            conn.batch_execute(&insert).expect("the same write succeeds without the check");
+        });
+        wait_for_rows(&nodes[0], &table, 1);
+        observer.batch_execute("DROP TABLE named_lock_fences").unwrap();
     });
 }
