@@ -68,7 +68,7 @@ impl Watch {
     /// * A ping and all of its retries have failed. This normally means that the session has ended, which frees its
     ///   locks.
     /// * The last successful ping was so long ago that the server may have closed the session. This check applies to
-    ///   jobs, and to async sections that have an idle limit. The blocking
+    ///   a job's `run_kept_alive`, and inside the closure of an async section that has an idle limit. The blocking
     ///   [`keep_alive_while`](crate::NamedLockExt::keep_alive_while) does not make this check.
     ///
     /// Once this method has returned `true`, it always returns `true`. You should then stop computing, because the

@@ -52,8 +52,9 @@ pub fn measure() -> Vec<Figure> {
         rows("100 sessions, 3 permits, 5 ms of work", title, &runs(&[section; SESSIONS]), 0..SESSIONS)
     });
     let mixed = runs(&[&[shared as Section; 16][..], &[exclusive as Section; 2]].concat());
-    let kinds = [("16 readers", 0..16), ("2 writers", 16..18)]
-        .map(|(title, sessions)| rows("`SharedLock`, 5 ms of work", title, &mixed, sessions));
+    let kinds = [("16 readers", 0..16), ("2 writers", 16..18)].map(|(title, sessions)| {
+        rows("Readers and writers on one `SharedLock`, 5 ms of work", title, &mixed, sessions)
+    });
     permits.into_iter().chain(kinds).flatten().collect()
 }
 
