@@ -53,6 +53,11 @@ where
     /// If another server was promoted since the last call, the home may be a different node than before. A promotion
     /// does not change the home while a transaction is open on its connection.
     ///
+    /// A promotion also does not change the home if its connection is marked as broken. That happens when a read-only
+    /// home refuses to issue or check a fencing token, or to record a job's run. In that case, release the guard,
+    /// pause, and acquire the lock again. If the refusal came inside a transaction, the release returns
+    /// `TransactionLeftOpen`, but still frees the lock.
+    ///
     /// The guard can't keep the home's session alive while `work` runs. It only checks from another connection that the
     /// session still holds the lock. Wrap any computation that outlasts the [idle limit](crate::NamedLock::idle_limit)
     /// in [`keep_alive_while`](crate::NamedLockExt::keep_alive_while).

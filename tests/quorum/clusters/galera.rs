@@ -17,7 +17,6 @@ use testkit::{
 use super::*;
 use crate::overlaps::run_without_majority;
 
-const FENCES: &str = include_str!("../../../migrations/00000000000001-namedlock_create_named_lock_fences/up.sql");
 const NEWEST: &str = "SELECT CAST(MAX(token) AS SIGNED) AS number FROM named_lock_fences";
 
 static CLUSTER: SharedCluster<Cluster> = SharedCluster::new(Cluster::start);

@@ -23,6 +23,8 @@ use testkit::{
 
 use crate::fixture::*;
 
+const FENCES: &str = include_str!("../../../migrations/00000000000001-namedlock_create_named_lock_fences/up.sql");
+
 type Conn = PooledConnection<Manager>;
 type Outcome<T = ()> = Result<T, QuorumError>;
 

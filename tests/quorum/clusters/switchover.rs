@@ -3,6 +3,10 @@
 use std::{cell::Cell, rc::Rc};
 
 use diesel::r2d2::Pool;
+use diesel_named_lock::{
+    NamedLockError,
+    fence::{self, FenceError},
+};
 use testkit::{
     clusters::replicas::{pause_replication, primary_and_replicas, promote, resume_replication},
     common::PATIENCE,
@@ -97,6 +101,50 @@ fn a_switchover_refuses_a_read_for_update_but_loses_an_update_after_a_plain_read
 
     connect_to(lagging).batch_execute("DROP TABLE test.imports").unwrap();
     assert!(!home_was_read_only(&import_next_batch(&quorum).unwrap_err()));
+}
+
+#[test]
+fn after_a_read_only_home_has_refused_a_token_or_its_check_a_new_guard_works_on_the_promoted_server() {
+    let (servers, name) = (start_three_servers(), "shop:import");
+    for server in &servers {
+        let setup = format!("CREATE USER app; GRANT ALL ON test.* TO app; {FENCES}");
+        connect_to(server).batch_execute(&setup).unwrap();
+    }
+    for (refuse_check, promoted, new_home) in [(false, 1, "b"), (true, 2, "c")] {
+        let quorum = client(&servers);
+        let mut guard = quorum.acquire(&lock(name)).unwrap();
+        let token = guard.with_conn(|conn| fence::next_token(conn, name)).unwrap().unwrap();
+        servers.iter().for_each(|server| set_read_only(server, "ON"));
+        let refused = guard.with_conn(|conn| match refuse_check {
+            true => conn.transaction(|conn| fence::check(conn, name, token)),
+            false => fence::next_token(conn, name).map(drop),
+        });
+        match (refuse_check, refused.unwrap()) {
+            (false, Err(FenceError::NoToken { source, .. })) | (true, Err(FenceError::Database(source))) => {
+                assert!(source.to_string().contains("-read-only"), "{source}");
+            }
+            (_, other) => panic!("{other:?}"),
+        }
+
+        set_read_only(&servers[promoted], "OFF");
+        wait_until_server_info_expires();
+        // The old guard stays on the read-only home, because the refusal has marked that connection as broken.
+        guard.with_home(|home, _| assert_ne!(home, new_home)).unwrap();
+        match (refuse_check, guard.release()) {
+            (false, Ok(())) | (true, Err(QuorumError::Lock(NamedLockError::TransactionLeftOpen { .. }))) => {}
+            other => panic!("{other:?}"),
+        }
+        assert_free(&servers, name);
+
+        let mut guard = quorum.acquire(&lock(name)).unwrap();
+        let write = guard.with_home(|home, conn| {
+            assert_eq!(home, new_home);
+            let token = fence::next_token(conn, name)?;
+            conn.transaction(|conn| fence::check(conn, name, token))
+        });
+        write.unwrap().unwrap();
+        guard.release().unwrap();
+    }
 }
 
 #[test]
