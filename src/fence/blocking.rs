@@ -54,8 +54,8 @@ pub fn next_token<C: AnyConnection>(
 }
 
 /// Checks that `token` is still the newest token of this lock. Use this function if you hold the lock on one connection
-/// and write to the same database on another connection. Also use it on the connection of a quorum that has no
-/// `required_home`.
+/// and write to the same database on another connection. Also use it on the connection of a quorum, unless all
+/// programs set the same `required_home`.
 ///
 /// Call `check` inside the transaction that writes, before that transaction reads or writes anything else. No newer
 /// token is issued until the transaction ends. The next holder of the lock waits for its token, and then sees what you

@@ -46,8 +46,9 @@
 //! [proxy](crate::docs::servers_and_proxies#proxies) may replace the session, so return unexpected errors from the
 //! closure.
 //!
-//! A quorum can lose its lock while the closure's session is still alive. So unless the quorum has a `required_home`,
-//! [writes on its connection need a token too](crate::docs::quorum#what-ok-excludes-and-what-it-does-not).
+//! A quorum can lose its lock while the closure's session is still alive. So
+//! [writes on its connection need a token too](crate::docs::quorum#what-ok-excludes-and-what-it-does-not), unless all
+//! programs set the same `required_home`.
 //!
 //! # The table
 //!

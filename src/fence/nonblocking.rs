@@ -59,8 +59,7 @@ pub fn next_token<C: AnyConnection>(
 }
 
 /// Checks that `token` is still the newest token of this lock. Use this function if you hold the lock on one connection
-/// and write to the same database on another connection. Also use it on the connection of a quorum that has no
-/// `required_home`.
+/// and write to the same database on another connection.
 ///
 /// Call `check` inside the transaction that writes, before that transaction reads or writes anything else. No newer
 /// token is issued until the transaction ends. See the blocking [`fence::check`](crate::fence::check) for details. A

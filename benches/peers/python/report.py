@@ -50,6 +50,8 @@ METHOD = f"""## Method
 * **The other libraries** run without TLS. They reuse their lock object and their connection, except for PyMySQLLock,
   which opens a new connection for every acquire.
 * **Network latency** is simulated by a proxy that delays each message.
+* **CPU time per call** is that of the client and the server together, unless the row says otherwise. In the rows with
+  locks held, other sessions hold those locks, 50 per session.
 * **Instructions** are counted by callgrind, and round trips are counted by the server.
 * **`Permits`** is compared with two semaphores that are built on a table. One reads a counter with `FOR UPDATE`, and
   the other locks one row per permit with `SKIP LOCKED`. Both poll every 2 ms."""
