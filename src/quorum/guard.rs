@@ -50,13 +50,24 @@ where
     /// Runs `work` on the connection to the [home node](super::Quorum#the-connection). The session of that connection
     /// is one of the sessions that hold the lock.
     ///
-    /// If another server was promoted since the last call, the home may be a different node than before. A promotion
-    /// does not change the home while a transaction is open on its connection.
+    /// If another server was promoted since the last call, the home may be a different node than before. The quorum
+    /// remembers for a second which nodes are writable. On a primary with replicas, begin each `work` with a
+    /// [locking read](crate::docs::quorum#a-read-only-home).
     ///
-    /// A promotion also does not change the home if its connection is marked as broken. That happens when a read-only
-    /// home refuses to issue or check a fencing token, or to record a job's run. In that case, release the guard,
-    /// pause, and acquire the lock again. If the refusal came inside a transaction, the release returns
-    /// `TransactionLeftOpen`, but still frees the lock.
+    /// **After a read-only home has refused anything, release the guard, pause, and [acquire the lock
+    /// again](crate::docs::quorum#retrying-after-a-refusal).** The release may return `TransactionLeftOpen`, but still
+    /// frees the lock. A retry under the same guard may never reach the new primary, because a promotion does not
+    /// change the home in cases such as these:
+    ///
+    /// * A transaction is open on the home's connection. Before version 2.3.14, Diesel still considers a transaction
+    ///   open after its `COMMIT` was refused. If the home becomes writable again, a retry there can commit although it
+    ///   returns an error.
+    /// * The home's connection is marked as broken. That happens when a read-only home refuses to issue or check a
+    ///   fencing token, or to record a job's run.
+    ///
+    /// If a query fails in `work` and you keep the guard, [clear the statement
+    /// cache](crate::docs::transactions#after-a-failed-statement) before `work` returns. Otherwise that query can hang
+    /// when it next runs on the same connection.
     ///
     /// The guard can't keep the home's session alive while `work` runs. It only checks from another connection that the
     /// session still holds the lock. Wrap any computation that outlasts the [idle limit](crate::NamedLock::idle_limit)

@@ -221,11 +221,14 @@ type Turn = line::Turn<LockName, Infallible>;
 /// node](crate::docs::quorum#the-home). If the home is demoted while the closure runs, the closure's writes fail.
 /// [`QuorumGuard::with_home`] tells you which node is the home.
 ///
-/// **On a primary with replicas, use `for_update()` for every read that a write depends on.** During a switchover, a
-/// plain read can return a stale value from a lagging replica. If that replica is promoted before the closure writes,
-/// the write succeeds and overwrites a newer value. A read-only node refuses `SELECT … FOR UPDATE`, provided that
-/// `read_only` applies to your account. [The guide](crate::docs::quorum#a-primary-with-replicas) has an example, and
-/// shows how to recognise the refusal, for which [`QuorumError::is_transient`] is `false`.
+/// **On a primary with replicas, begin the closure with a locking read of a table.** During a switchover, a plain read
+/// can return a stale value from a lagging replica. If that replica is promoted before the closure writes, the write
+/// succeeds and overwrites a newer value. A read-only node refuses `SELECT … FOR UPDATE`, provided that `read_only`
+/// applies to your account. That also protects the reads that follow, if all writers take the lock.
+/// [The guide](crate::docs::quorum#a-read-only-home) has an example, and shows how to recognise the refusal, for which
+/// [`QuorumError::is_transient`] is `false`.
+///
+/// Before you deploy a quorum, go through the guide's [checklist](crate::docs::quorum#checklists) for your servers.
 ///
 /// If the quorum's own sections are using all connections of the pools, a new section waits. It returns
 /// [`NoMajority`](QuorumError::NoMajority) if its timeout expires first. If other code is using all connections of the

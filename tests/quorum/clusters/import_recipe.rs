@@ -1,4 +1,4 @@
-use diesel::{prelude::*, r2d2::ConnectionManager, result::Error::DatabaseError};
+use diesel::{prelude::*, r2d2::ConnectionManager, result::{DatabaseErrorKind, Error::DatabaseError}};
 use diesel_named_lock::{NamedLock, NamedLockError, quorum::{Quorum, QuorumError}};
 
 diesel::table! { imports { id -> Integer, next_batch -> BigInt } }
@@ -16,9 +16,9 @@ pub fn import_next_batch(quorum: &Quorum<ConnectionManager<MysqlConnection>>) ->
     })
 }
 
-/// Diesel does not expose error numbers, so this looks for the name of the server's option in the message.
-/// That name is `--read-only` or `--super-read-only`, and is not translated.
+/// Diesel does not expose error numbers, so this looks at the message. Error 1290 names the server's option
+/// `--read-only` or `--super-read-only` in every language. Error 1836 says "Running in read-only mode".
 pub fn home_was_read_only(error: &QuorumError) -> bool {
-    matches!(error, QuorumError::Lock(NamedLockError::Database(DatabaseError(_, info)))
-        if info.message().contains("-read-only"))
+    matches!(error, QuorumError::Lock(NamedLockError::Database(DatabaseError(DatabaseErrorKind::Unknown, info)))
+        if info.message().contains("read-only"))
 }

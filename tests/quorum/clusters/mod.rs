@@ -3,6 +3,7 @@
 mod galera;
 mod group;
 mod replicas;
+mod special_servers;
 mod switchover;
 
 use std::{

@@ -15,7 +15,7 @@ use testkit::{
 use self::recipe::{home_was_read_only, import_next_batch, imports};
 use super::*;
 
-mod recipe {
+pub mod recipe {
     // This shadows the type in Diesel's prelude, so that the recipe also runs on the MariaDB backend.
     use testkit::backend::DbConnection as MysqlConnection;
 
@@ -42,28 +42,37 @@ fn finish_switchover() {
     }
 }
 
-fn next_batch(server: &Server) -> Option<i64> {
+pub fn next_batch(server: &Server) -> Option<i64> {
     number(&mut connect_to(server), "SELECT next_batch AS number FROM test.imports")
 }
 
 /// Builds a quorum with the guide's pools, and with an account that `read_only` applies to.
-fn client(servers: &[Server; 3]) -> TestQuorum {
+pub fn client(servers: &[Server; 3]) -> TestQuorum {
     let pool =
         |url: &str| Pool::builder().min_idle(Some(0)).build_unchecked(Manager::new(url.replacen("root", "app", 1)));
     builder_for_pools(&urls(servers).map(pool)).answer_within(PATIENCE).build().unwrap()
 }
 
-#[test]
-fn a_switchover_refuses_a_read_for_update_but_loses_an_update_after_a_plain_read() {
-    let [primary, lagging, other] = primary_and_replicas();
+/// Starts a primary and two replicas, in that order, with the account `app` and the recipe's table. `more_setup` is SQL
+/// that runs first on the primary. Returns once all of that has been replicated.
+pub fn start_replicated_imports(more_setup: &[&str]) -> [Server; 3] {
+    let servers = primary_and_replicas();
     let setup = "CREATE USER app; GRANT ALL ON test.* TO app;
         CREATE TABLE test.imports (id INT PRIMARY KEY, next_batch BIGINT NOT NULL);
         INSERT INTO test.imports VALUES (1, 0)";
-    connect_to(&primary).batch_execute(setup).unwrap();
+    for sql in more_setup.iter().chain([&setup]) {
+        connect_to(&servers[0]).batch_execute(sql).unwrap();
+    }
+    wait_for_table(&servers, "imports");
+    servers.iter().for_each(|server| wait_for_rows(server, "imports", 1));
+    servers
+}
+
+#[test]
+fn a_switchover_refuses_a_read_for_update_but_loses_an_update_after_a_plain_read() {
+    let [primary, lagging, other] = start_replicated_imports(&[]);
     let servers = Rc::new([lagging, other, primary]);
     let [lagging, _, primary] = &*servers;
-    wait_for_table(&servers, "imports");
-    wait_for_rows(lagging, "imports", 1);
     pause_replication(lagging);
     import_next_batch(&client(&servers)).unwrap();
     assert_eq!((next_batch(lagging), next_batch(primary)), (Some(0), Some(1)));
@@ -78,6 +87,12 @@ fn a_switchover_refuses_a_read_for_update_but_loses_an_update_after_a_plain_read
     assert_refused(&quorum);
     // A retry repeats the failed query on the same pooled connection.
     assert_refused(&quorum);
+    let read_of_no_rows = |quorum: &TestQuorum| {
+        quorum.run(&lock("shop:import"), |conn| {
+            Outcome::Ok(imports::table.select(imports::id).limit(0).for_update().load::<i32>(conn)?)
+        })
+    };
+    assert!(home_was_read_only(&read_of_no_rows(&quorum).unwrap_err()));
     if !lagging.product().is_mariadb() {
         connect_to(lagging).batch_execute("SET GLOBAL super_read_only = ON").unwrap();
         assert_refused(&patient_quorum_of(&servers));
@@ -98,6 +113,7 @@ fn a_switchover_refuses_a_read_for_update_but_loses_an_update_after_a_plain_read
 
     import_next_batch(&quorum).unwrap();
     assert_eq!(next_batch(lagging), Some(2));
+    assert!(read_of_no_rows(&quorum).unwrap().is_empty());
 
     connect_to(lagging).batch_execute("DROP TABLE test.imports").unwrap();
     assert!(!home_was_read_only(&import_next_batch(&quorum).unwrap_err()));
@@ -145,6 +161,28 @@ fn after_a_read_only_home_has_refused_a_token_or_its_check_a_new_guard_works_on_
         write.unwrap().unwrap();
         guard.release().unwrap();
     }
+}
+
+#[test]
+fn error_1836_counts_as_a_refusal_but_a_duplicate_of_the_value_read_only_does_not() {
+    let is_refusal = |sql: &str| {
+        let failed = quorum().run(&unheld_lock(), |conn| {
+            conn.batch_execute("CREATE TEMPORARY TABLE roles (name VARCHAR(20) PRIMARY KEY)")?;
+            Outcome::Ok(diesel::sql_query(sql).execute(conn)?)
+        });
+        let error = failed.unwrap_err();
+        assert!(error.to_string().contains("read-only"), "{error}");
+        home_was_read_only(&error)
+    };
+    assert!(!is_refusal("INSERT INTO roles VALUES ('read-only'), ('read-only')"));
+
+    // We can't run Aurora, so a procedure raises the error with the server's usual text.
+    let refuse = unique_name("refuse");
+    let signal = "SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = 1836, MESSAGE_TEXT = 'Running in read-only mode'";
+    for server in servers() {
+        connect_to(server).batch_execute(&format!("CREATE PROCEDURE {refuse}() {signal}")).unwrap();
+    }
+    assert!(is_refusal(&format!("CALL {refuse}()")));
 }
 
 #[test]
