@@ -114,7 +114,8 @@
 //!
 //! **Either way, reverting all migrations drops this crate's tables, and with them your fencing tokens and job runs.**
 //! To keep the tables, copy this crate's SQL and make its `down.sql` files do nothing, as
-//! [the guide](crate::docs::migrations#diesels-command-line) shows.
+//! [the guide](crate::docs::migrations#diesels-command-line) shows. Then pass only your own set, because a source that
+//! also contains this crate's set can still drop the tables.
 //!
 //! # Batches, and `KILL QUERY`
 //!

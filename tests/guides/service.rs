@@ -1,6 +1,8 @@
-//! Tests the job of "A complete service" in docs/migrations.md.
+//! Tests "A complete service" in docs/migrations.md.
 
 use std::{
+    fs,
+    os::unix::{fs::symlink, net::UnixListener},
     panic::{AssertUnwindSafe, catch_unwind},
     sync::mpsc,
     thread::{self, JoinHandle},
@@ -18,7 +20,7 @@ use testkit::{
     proxy::Proxy,
 };
 
-use crate::copied::service::tick;
+use crate::copied::service::{start, tick};
 
 /// Creates a database with the ledger, a table `orders` of one row, and an empty table `copies`.
 fn shop() -> Database {
@@ -147,4 +149,21 @@ fn the_session_of_the_work_may_be_idle_for_an_hour() {
     let database = shop();
     let idle_limit = |conn: &mut _| Ok(number(conn, "SELECT @@wait_timeout AS number").unwrap() as usize);
     assert_eq!(tick(&database.pool_of_one(), idle_limit).unwrap(), JobOutcome::Ran(3600));
+}
+
+#[test]
+fn the_service_migrates_and_runs_its_job_if_the_server_was_still_starting() {
+    let (database, folder) = (database(), tempfile::tempdir().unwrap());
+    let (url, real_socket) = database.url.split_once("unix_socket=").expect("a private server");
+    let [socket, link] = ["socket", "link"].map(|name| folder.path().join(name));
+    let starting_server = UnixListener::bind(&socket).unwrap();
+    let url = format!("{url}unix_socket={}", socket.display());
+    let service = thread::spawn(|| start(url));
+
+    // Close the service's first connection, and send the later ones to the real server.
+    drop(starting_server.accept().unwrap());
+    symlink(real_socket, &link).and_then(|()| fs::rename(link, socket)).unwrap();
+    drop(starting_server);
+    service.join().unwrap().unwrap();
+    assert_eq!(number(&mut database.connect(), "SELECT COUNT(*) AS number FROM clean_ups"), Some(1));
 }

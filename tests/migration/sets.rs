@@ -1,10 +1,12 @@
 //! Tests this crate's migrations together with an application's own set of migrations.
 
+use std::fs;
+
 use diesel::migration::{self, Migration, MigrationSource};
 use diesel_migrations::{FileBasedMigrations, MigrationHarness};
 use diesel_named_lock::migration::{MIGRATIONS, MigrationError, MigrationExt};
 
-use testkit::{backend::Db, common::*};
+use testkit::{backend::Db, common::*, formats::migrations_of, manual::assert_guide_says};
 
 use crate::fixture::*;
 
@@ -47,6 +49,36 @@ fn a_source_that_combines_both_sets_is_run_and_reverted() {
     let reverted = conn.revert_all_migrations_locked(CombinedSource(source(&theirs)), AMPLE_TIME).unwrap();
     assert_eq!(reverted.len(), ran.len());
     assert!(!database.has_table("named_lock_fences") && !database.has_table("one"));
+}
+
+#[test]
+fn with_copies_of_the_crates_folders_a_revert_keeps_its_tables_only_if_it_gets_the_applications_set_alone() {
+    assert_guide_says(&"docs/migrations.md#reverting-and-redoing", &["`DO 0;`", "pass only your own set"]);
+    let (database, theirs) = (database(), three_tables());
+    for folder in fs::read_dir(migrations_of("82727cb").path()).unwrap().map(Result::unwrap) {
+        let copy = theirs.path().join(folder.file_name());
+        fs::create_dir(&copy).unwrap();
+        fs::copy(folder.path().join("up.sql"), copy.join("up.sql")).unwrap();
+        fs::write(copy.join("down.sql"), "DO 0;").unwrap();
+    }
+    let mut conn = database.connect();
+    let has_tables = || ["named_lock_fences", "named_lock_ledger", "one"].map(|table| database.has_table(table));
+    conn.run_pending_migrations_locked(source(&theirs), AMPLE_TIME).unwrap();
+    conn.revert_all_migrations_locked(source(&theirs), AMPLE_TIME).unwrap();
+    assert_eq!(has_tables(), [true, true, false]);
+
+    conn.run_pending_migrations_locked(source(&theirs), AMPLE_TIME).unwrap();
+    conn.revert_all_migrations_locked(CombinedSource(source(&theirs)), AMPLE_TIME).unwrap();
+    assert_eq!(has_tables(), [false; 3]);
+}
+
+#[test]
+fn a_folder_that_diesels_cli_creates_has_the_version_that_the_guide_gives() {
+    let (name, version) = ("2026-11-15-090000-0000_add_email", "202611150900000000");
+    assert_guide_says(&"docs/migrations.md#repairing-a-failed-migration", &[name, version]);
+    let (database, folder) = (database(), migrations(&[(name, "DO 0", "DO 0")]));
+    database.connect().run_pending_migrations_locked(source(&folder), AMPLE_TIME).unwrap();
+    assert_eq!(applied(&database), [version]);
 }
 
 /// This test mirrors `diesel migration revert` and `diesel migration redo`, which see the application's migrations but

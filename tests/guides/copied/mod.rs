@@ -87,19 +87,55 @@ pub mod rebuild {
 }
 pub mod retry;
 pub mod service {
-    use std::time::Duration;
+    use ::std::{cell::RefCell, time::Duration};
 
     use diesel::{
         prelude::*,
         r2d2::{ConnectionManager, Pool},
     };
-    use diesel_named_lock::job::{JobOutcome, SingletonJob};
+    use diesel_migrations::{EmbeddedMigrations, embed_migrations};
+    use diesel_named_lock::{
+        job::{JobOutcome, SingletonJob},
+        migration::{self, MigrationExt},
+        pool::NamedLockPool,
+    };
 
-    type Error = Box<dyn std::error::Error + Send + Sync>;
+    type Error = Box<dyn ::std::error::Error + Send + Sync>;
 
+    const MIGRATIONS: EmbeddedMigrations = embed_migrations!("tests/guides/hotel");
+    const MINUTE: Duration = Duration::from_secs(60);
     const HOUR: Duration = Duration::from_secs(3600);
 
-    // `service.rs` is only a part of its recipe. The rest is a `main` that never returns, which a test can't call.
+    thread_local! {
+        static URL: RefCell<String> = const { RefCell::new(String::new()) };
+    }
+
+    /// Shadows the standard library, so that the recipe reads its URL from [`URL`] instead of the environment.
+    mod std {
+        pub mod env {
+            pub fn var(_: &str) -> Result<String, super::super::Error> {
+                Ok(super::super::URL.take())
+            }
+        }
+    }
+
+    mod thread {
+        /// Ends the recipe's loop after its first call of the job.
+        pub fn sleep(_: super::Duration) {
+            testkit::common::panic_on_purpose()
+        }
+    }
+
+    fn clean_up(conn: &mut MysqlConnection) -> QueryResult<usize> {
+        diesel::sql_query("INSERT INTO clean_ups VALUES (1)").execute(conn)
+    }
+
+    /// Runs the recipe's `main` until it has called its job once, or has returned an error.
+    pub fn start(url: String) -> Result<(), Error> {
+        URL.set(url);
+        ::std::panic::catch_unwind(main).unwrap_or(Ok(()))
+    }
+
     include!("service.rs");
 }
 pub mod startup {
