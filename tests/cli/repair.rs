@@ -1,5 +1,7 @@
 //! Follows the advice that the program's messages and the guides give for jobs and missing tables.
 
+use std::fs;
+
 use diesel::connection::SimpleConnection;
 use testkit::{
     common::{get_lock, release_lock},
@@ -9,6 +11,7 @@ use testkit::{
 
 use crate::{fixture::*, run_as_job::Job};
 
+const RUNNING_AGAIN: &str = "docs/cli.md#running-a-job-again";
 const SPARE_TOKEN: &str = "docs/fencing.md#taking-a-spare-token";
 
 /// Returns the guide's command line that takes a spare token for `lock`, and prints it.
@@ -158,5 +161,51 @@ fn the_advice_for_a_renamed_lock_continues_its_tokens_and_changes_no_other_lock(
         let row = format!("{}:new{suffix}", job.0.name);
         job.0.connect().batch_execute(&raise.replace("OLD_TOKEN", "2").replace("NEW_ROW", &row)).unwrap();
         assert_eq!([token(&new), token(&old)], [4, 3]);
+    }
+}
+
+#[test]
+fn a_date_that_was_given_up_is_cleared_by_a_run_under_its_own_key_but_not_under_a_new_one() {
+    assert_guide_says(&RUNNING_AGAIN, &["never succeeded needs that same key again"]);
+    let job = Job::new();
+    let monitoring = || job.start("jobs", "--success-within 26h").status();
+    job.assert_run("--once-for 2027-01-01 --retry-backoff 5m --max-attempts 1 false", 1, "");
+    job.assert_run("--once-for 2027-01-02 --retry-backoff 5m --max-attempts 1 true", 0, "");
+    job.assert_run("--once-for 2027-01-01-redo-1 true", 0, "");
+    assert_eq!(monitoring(), 2);
+    job.assert_run("--once-for 2027-01-01 printenv NAMED_LOCK_KEY", 0, "2027-01-01");
+    assert_eq!(monitoring(), 0);
+}
+
+#[test]
+fn a_redo_of_a_script_is_recorded_only_if_env_follows_all_options() {
+    assert_guide_says(&RUNNING_AGAIN, &["after the job's name and all options"]);
+    let command = guides_code(RUNNING_AGAIN, "env NAMED_LOCK_PERIOD=START sh");
+    let (job, command) = (Job::new(), command.replace("SCRIPT", "'echo $NAMED_LOCK_PERIOD'"));
+    for _ in 0..2 {
+        job.assert_run(&format!("{command} --once-for redo-1"), 0, "START");
+    }
+    job.assert_run(&format!("--once-for redo-1 {command}"), 0, "START");
+    job.assert_run(&format!("--once-for redo-1 {command}"), 75, "");
+}
+
+#[test]
+fn after_a_switch_from_periods_to_keys_monitoring_sees_the_empty_run_only_if_it_follows_the_delete() {
+    let guide = fs::read_to_string("docs/jobs.md").unwrap();
+    let (_, section) = guide.split_once("### Switching from periods to keys").unwrap();
+    let sql = section.split("```").nth(1).and_then(|block| block.strip_prefix("sql")).expect("the SQL");
+    for (deletes_first, monitoring) in [(true, 0), (false, 2)] {
+        let job = Job::new();
+        job.assert_run("--once-per 36500d true", 0, "");
+        job.let_hours_pass(48);
+        let delete = || {
+            let sql = sql.replace("shop:nightly-report", &job.0.name);
+            job.0.connect().batch_execute(&format!("SET autocommit = 0; {sql}")).unwrap();
+        };
+        deletes_first.then(delete);
+        job.assert_run("--once-for today true", 0, "");
+        (!deletes_first).then(delete);
+        job.assert_run("--once-for today echo repeated", 75, "");
+        assert_eq!(job.start("jobs", "--success-within 26h").status(), monitoring, "deletes first: {deletes_first}");
     }
 }
