@@ -41,8 +41,11 @@
 //! ```
 //!
 //! If the other system is an SQL database, use `UPDATE report SET text = ?, token = ? WHERE id = ? AND token <= ?`, and
-//! check the number of affected rows. To write to the lock's own database on another connection, use [`check`].
-//! Writes on the connection that holds the lock need no token, because they fail once its session is gone. But a
+//! check the number of affected rows. Declare the column as `token BIGINT NOT NULL DEFAULT 0`, because a row with
+//! `NULL` there would never match.
+//!
+//! To write to the lock's own database on another connection, use [`check`]. Writes on the connection that holds the
+//! lock need no token, because they fail once its session is gone. But a
 //! [proxy](crate::docs::servers_and_proxies#proxies) may replace the session, so return unexpected errors from the
 //! closure.
 //!

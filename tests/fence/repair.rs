@@ -1,6 +1,6 @@
-//! Follows the advice for lost tokens, a dropped table and a missing grant.
+//! Follows the advice for lost tokens, a dropped table, a missing grant and the column that stores a token.
 
-use diesel::connection::SimpleConnection;
+use diesel::{RunQueryDsl, connection::SimpleConnection};
 use diesel_named_lock::fence::FenceError;
 use testkit::{backend::DbConnection, common::*, manual::*};
 
@@ -53,4 +53,16 @@ fn the_grant_that_the_error_names_is_sufficient() {
     let message = no_table_message(&mut database.connect_with_grants(&["CREATE ON other"]), &name);
     assert!(message.contains(GRANT), "{message}");
     assert_eq!(token(&mut database.connect_with_grants(&[GRANT]), &name), 1);
+}
+
+#[test]
+fn with_the_guides_column_an_existing_row_accepts_a_token_and_then_refuses_an_older_one() {
+    let column =
+        include_str!("../../docs/fencing.md").split_once("Add a column `").unwrap().1.split('`').next().unwrap();
+    let database = database_with_fences();
+    let mut conn = database.connect();
+    conn.batch_execute(&format!("CREATE TABLE reports AS SELECT 1 AS id; ALTER TABLE reports ADD {column}")).unwrap();
+    let write = |token| format!("UPDATE reports SET token = {token} WHERE id = 1 AND token <= {token}");
+    let matched = [34, 34, 33].map(|token| diesel::sql_query(write(token)).execute(&mut conn).unwrap());
+    assert_eq!(matched, [1, 1, 0]);
 }
