@@ -167,3 +167,13 @@ fn the_service_migrates_and_runs_its_job_if_the_server_was_still_starting() {
     service.join().unwrap().unwrap();
     assert_eq!(number(&mut database.connect(), "SELECT COUNT(*) AS number FROM clean_ups"), Some(1));
 }
+
+#[test]
+fn the_service_needs_no_more_connections_than_its_pool_has() {
+    let database = database();
+    let (url, mut root) = (database.url_with_grants(&["ALL ON *"]), database.connect());
+    let account = url::Url::parse(&url).unwrap().username().to_owned();
+    root.batch_execute(&format!("ALTER USER {account}@localhost WITH MAX_USER_CONNECTIONS 10")).unwrap();
+    start(url).unwrap();
+    assert_eq!(number(&mut root, "SELECT COUNT(*) AS number FROM clean_ups"), Some(1));
+}

@@ -1,13 +1,14 @@
 fn main() -> Result<(), Error> {
     let url = std::env::var("DATABASE_URL")?;
-    // Open the pool first, because `Pool::new` keeps trying for 30 seconds if the server is still starting.
-    let pool = Pool::new(ConnectionManager::<MysqlConnection>::new(&url))?;
+    let manager = || ConnectionManager::<MysqlConnection>::new(&url);
     for migrations in [migration::MIGRATIONS, MIGRATIONS] {
-        let ran = MysqlConnection::establish(&url)?.run_pending_migrations_locked(migrations, 10 * MINUTE);
+        // Unlike `establish`, a pool keeps trying for 30 seconds if the server is still starting.
+        let pool_of_one = Pool::builder().max_size(1).build(manager())?;
+        let ran = pool_of_one.get()?.run_pending_migrations_locked(migrations, 10 * MINUTE);
         ran.map_err(|error| error.to_string())?; // Makes `main` print the message, which says what to do.
     }
     // Give clones of this to your request handlers.
-    let locks = NamedLockPool::new(pool);
+    let locks = NamedLockPool::new(Pool::new(manager())?);
 
     loop {
         match tick(locks.pool(), clean_up) {
