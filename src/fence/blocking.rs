@@ -61,8 +61,13 @@ pub fn next_token<C: AnyConnection>(
 /// token is issued until the transaction ends. The next holder of the lock waits for its token, and then sees what you
 /// wrote. Other checks for the same lock also wait. A check that passes takes two round trips.
 ///
-/// In a Galera cluster, a holder on another node does not wait for the checking transaction. If that holder gets a
-/// newer token, the checking transaction fails instead, at the latest when it commits.
+/// In a cluster, a holder on another node does not wait for the checking transaction. If that holder gets a newer
+/// token, the cluster aborts the checking transaction instead.
+///
+/// **On Galera, rely on `check` only if tokens are issued and checked on the same node.** With a quorum, that means
+/// setting the same `required_home` in all programs. MariaDB sometimes fails to report an abort, so a stale write can
+/// commit, or the transaction can return `Ok` although its writes were rolled back.
+/// [The guide](crate::docs::fencing#on-galera) also describes aborts that can happen with one node for tokens.
 ///
 /// Transactions that check several locks can deadlock, which the server resolves with an error (Diesel's
 /// [`SerializationFailure`](diesel::result::DatabaseErrorKind::SerializationFailure)). To avoid deadlocks, always check

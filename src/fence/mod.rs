@@ -63,6 +63,9 @@
 //! # What it does not promise
 //!
 //! * **A system that does not compare tokens is not protected.** A token does nothing by itself.
+//! * **On Galera, [`check`] can [let a stale write commit](crate::docs::fencing#on-galera).** Rely on it only if tokens
+//!   are issued and checked on the same node. With a quorum, that means setting the same `required_home` in all
+//!   programs.
 //! * **Tokens from different databases can't be compared.** A lock belongs to the whole server, but each database has
 //!   its own table of tokens. All programs that share a lock must therefore use the same current database.
 //! * **Tokens are only as durable as the server's commits.** They survive a crash of the server. They may be lost when
