@@ -276,8 +276,8 @@ type Turn = line::Turn<LockName, Infallible>;
 ///   write while the next section runs on another node.
 /// * **On Galera, `fence::check` is no substitute for `required_home`**, because tokens must be [issued and checked on
 ///   the same node](crate::docs::fencing#on-galera).
-/// * `Ok` does not mean that the closure's commits have been replicated. If the primary crashes and a replica is
-///   promoted, the commits that had not reached that replica are lost, as they would be without this crate.
+/// * `Ok` does not mean that the closure's commits have been replicated. If a replica is promoted, for example after a
+///   crash, the commits that have not reached that replica are lost, as they would be without this crate.
 /// * **All programs must use the same nodes.** They must give the same names to the same servers, and connect to each
 ///   server directly. A virtual IP address, a DNS name or a proxy that points to another server after a failover is
 ///   **not safe**. This crate stops using a node whose pool connects to a different server than before, but it can only

@@ -32,6 +32,11 @@ fn on_galera(test: impl FnOnce(&mut Cluster)) {
     }
 }
 
+fn set_sync_wait(nodes: &[Server], value: u8) {
+    let set = format!("SET GLOBAL wsrep_sync_wait = {value}");
+    nodes.iter().for_each(|node| connect_to(node).batch_execute(&set).unwrap());
+}
+
 #[test]
 fn a_quorum_lock_is_exclusive_across_galera_nodes_but_a_plain_named_lock_is_not() {
     on_galera(|cluster| assert_only_quorum_lock_is_exclusive(&cluster.nodes));
@@ -84,10 +89,6 @@ fn a_lock_survives_the_crash_of_a_node_and_only_the_statements_on_that_node_fail
 #[test]
 fn with_wsrep_sync_wait_and_the_guides_limits_a_section_survives_the_crash_of_another_node() {
     on_galera(|cluster| {
-        let set_sync_wait = |nodes: &[Server], value: u8| {
-            let set = format!("SET GLOBAL wsrep_sync_wait = {value}");
-            nodes.iter().for_each(|node| connect_to(node).batch_execute(&set).unwrap());
-        };
         set_sync_wait(&cluster.nodes, 1);
         let quorum = builder_for_urls(urls(&cluster.nodes)).answer_within(Duration::from_secs(10)).build().unwrap();
         let section = quorum.run(&lock(&unique_name("sync_wait")), |_| {
@@ -106,7 +107,7 @@ fn with_wsrep_sync_wait_and_the_guides_limits_a_section_survives_the_crash_of_an
 /// A Galera node that is cut off from the rest of its cluster still grants named locks, but rejects other work with
 /// error 1047.
 #[test]
-fn a_partitioned_node_is_still_a_member_but_writes_fail_if_it_is_the_home() {
+fn without_wsrep_sync_wait_a_partitioned_node_is_still_a_member_but_writes_fail_if_it_is_the_home() {
     on_galera(|cluster| {
         let (quorum, elsewhere, name) =
             (quorum_of(&cluster.nodes), quorum_with_home(&cluster.nodes, "b"), unique_name("partitioned"));
@@ -165,8 +166,12 @@ fn two_suspended_nodes_cause_lost_and_no_majority_errors_in_time_and_are_used_ag
 
 /// A new fencing token reaches the other Galera nodes after a short delay. The risk is that a writer with the old token
 /// commits on one of those nodes during that delay.
+///
+/// The transaction here has only the check and one `INSERT`, which is sent as text. The result does not hold for
+/// transactions in general, because MariaDB can lose the abort of one that runs uncached prepared statements (see
+/// `docs/upstream/lost_abort`).
 #[test]
-fn a_fenced_write_either_fails_or_commits_before_another_node_issues_the_next_token() {
+fn a_fenced_insert_sent_as_text_either_fails_or_commits_before_another_node_issues_the_next_token() {
     const ROUNDS: u32 = 200;
 
     on_galera(|cluster| {
@@ -200,8 +205,10 @@ fn a_fenced_write_either_fails_or_commits_before_another_node_issues_the_next_to
     });
 }
 
+/// The check begins after the newer token has been replicated. This test does not cover a token that another node
+/// issues while the checking transaction is open.
 #[test]
-fn fencing_stops_a_late_write_on_the_connection_of_a_section_that_has_lost_its_majority() {
+fn a_section_that_has_lost_its_majority_fails_its_check_once_the_newer_token_has_reached_its_home() {
     on_galera(|cluster| {
         let nodes = &cluster.nodes;
         let quorum = || builder_for_urls(urls(nodes)).answer_within(PATIENCE).home("b").build().unwrap();
@@ -227,4 +234,72 @@ fn fencing_stops_a_late_write_on_the_connection_of_a_section_that_has_lost_its_m
         wait_for_rows(&nodes[0], &table, 1);
         observer.batch_execute("DROP TABLE named_lock_fences").unwrap();
     });
+}
+
+/// Tests the guide's checklist for Galera. CI skips this module (see `release_tests` in `tests/suites.sh`).
+mod special_servers {
+    use diesel::sql_query;
+
+    use super::*;
+
+    #[test]
+    fn with_wsrep_sync_wait_new_sections_move_off_a_partitioned_home() {
+        on_galera(|cluster| {
+            let nodes = &cluster.nodes;
+            let table = create_replicated_table(nodes, &nodes[0]);
+            set_sync_wait(nodes, 1);
+            let builder = || builder_for_urls(urls(nodes)).answer_within(Duration::from_secs(10));
+            let insert =
+                |quorum: &TestQuorum, n| quorum.run(&unheld_lock(), |conn| Outcome::Ok(write(conn, &table, n)?));
+            let [running, with_named_home, new] =
+                [builder(), builder().home("a"), builder()].map(|builder| builder.build().unwrap());
+            insert(&running, 1).unwrap();
+            insert(&with_named_home, 2).unwrap();
+            wait_for_rows(&nodes[1], &table, 2);
+
+            cluster.partition(0);
+            for (n, quorum) in (3..).zip([running, with_named_home, new]) {
+                insert(&quorum, n).expect("a home that is still in the cluster");
+            }
+            wait_for_rows(&nodes[1], &table, 5);
+            let required = builder().required_home("a").build().unwrap();
+            let refused = required.run(&unheld_lock().no_wait(), |_| Outcome::Ok(()));
+            assert!(matches!(refused, Err(QuorumError::NoMajority { .. })), "{refused:?}");
+
+            cluster.reconnect(0);
+            set_sync_wait(nodes, 0);
+        });
+    }
+
+    #[test]
+    fn on_one_node_the_next_token_waits_for_a_checking_transaction_with_uncached_statements() {
+        const ROW_LOCK_WAITS: &str = "SELECT CAST(VARIABLE_VALUE AS SIGNED) AS number \
+            FROM information_schema.GLOBAL_STATUS WHERE VARIABLE_NAME = 'INNODB_ROW_LOCK_CURRENT_WAITS'";
+
+        on_galera(|cluster| {
+            let node = &cluster.nodes[0];
+            let (name, table) = (unique_name("one_node"), create_replicated_table(&cluster.nodes, node));
+            let (mut holder, mut writer) = (hold_on(node, &name), connect_to(node));
+            holder.batch_execute(FENCES).unwrap();
+            let token = fence::next_token(&mut holder, &*name).unwrap();
+            let count_after_next_token = || {
+                fence::next_token(&mut holder, &*name).unwrap();
+                number(&mut holder, &format!("SELECT COUNT(*) AS number FROM {table}"))
+            };
+            let insert = |n: u32| sql_query(format!("INSERT INTO {table} VALUES ({n})"));
+            let seen = thread::scope(|scope| {
+                let next_holder = writer.transaction(|conn| {
+                    fence::check(conn, &*name, token)?;
+                    insert(1).execute(conn)?;
+                    let next_holder = scope.spawn(count_after_next_token);
+                    wait_until("the next token to wait", || number(conn, ROW_LOCK_WAITS) == Some(1));
+                    insert(2).execute(conn)?;
+                    Ok::<_, FenceError>(next_holder)
+                });
+                next_holder.unwrap().join().unwrap()
+            });
+            assert_eq!(seen, Some(2));
+            holder.batch_execute("DROP TABLE named_lock_fences").unwrap();
+        });
+    }
 }

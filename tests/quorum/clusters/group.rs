@@ -122,3 +122,83 @@ fn wait_for_primary(members: &[Server]) -> &Server {
     });
     primary.unwrap()
 }
+
+/// Tests the guide's checklist for Group Replication. Each test starts its own group, so CI skips this module (see
+/// `release_tests` in `tests/suites.sh`).
+mod special_servers {
+    use super::*;
+
+    #[test]
+    fn with_one_primary_a_restarted_offline_member_gets_the_writes_unless_it_has_super_read_only() {
+        restart_with_and_without_super_read_only(Mode::SinglePrimary);
+    }
+
+    #[test]
+    fn with_several_primaries_a_restarted_offline_member_gets_the_writes_unless_it_has_super_read_only() {
+        restart_with_and_without_super_read_only(Mode::MultiPrimary);
+    }
+
+    fn restart_with_and_without_super_read_only(mode: Mode) {
+        if Product::wanted().is_mariadb() {
+            return skip("MySQL");
+        }
+        let mut members: [Server; 3] = start_group(mode);
+        let table = create_replicated_table(&members, &members[0]);
+        for member in &members {
+            connect_to(member).batch_execute("SET GLOBAL group_replication_consistency = 'BEFORE'").unwrap();
+        }
+        let running = quorum_of(&members);
+        // Inserts one row from a process that has kept running, and one from a new process.
+        let insert = |members: &[Server; 3], rows: [u32; 2]| {
+            wait_until_all_nodes_are_used(&running);
+            wait_until_server_info_expires();
+            for (quorum, n) in [&running, &quorum_of(members)].into_iter().zip(rows) {
+                quorum.run(&unheld_lock(), |conn| Outcome::Ok(write(conn, &table, n)?)).unwrap();
+            }
+        };
+        // With the consistency level `BEFORE`, an online member counts every row that its group has committed.
+        let count = format!("SELECT COUNT(*) AS number FROM test.{table}");
+        let rows = |members: &[Server; 3]| members.each_ref().map(|member| number(&mut connect_to(member), &count));
+        wait_until_all_nodes_are_used(&running);
+
+        restart_first_member(&mut members, "--super-read-only=ON");
+        insert(&members, [1, 2]);
+        assert_eq!(rows(&members), [0, 2, 2].map(Some), "the writes have reached the group");
+
+        // The setting does not keep the member from becoming a writable primary again.
+        connect_to(&members[0]).batch_execute("START GROUP_REPLICATION USER = 'root'").unwrap();
+        members.iter().for_each(|member| wait_for_online_group(member, 3));
+        if matches!(mode, Mode::SinglePrimary) {
+            switch_over_to(&members[0]);
+        }
+        wait_for_primary(&members[..1]);
+        assert_home(&quorum_of(&members), &members[0], &table, 3);
+        assert_eq!(rows(&members), [Some(3); 3]);
+
+        // The control comes last, because a member can't rejoin once it has rows that the group lacks.
+        restart_first_member(&mut members, "--super-read-only=OFF");
+        insert(&members, [4, 5]);
+        assert_eq!(rows(&members), [5, 3, 3].map(Some), "the writes have landed outside the group");
+    }
+
+    /// Kills the first member, and waits until the group continues without it. Then starts that server with `option`.
+    /// The server stays `OFFLINE`, because it has `group_replication_start_on_boot` off.
+    fn restart_first_member(members: &mut [Server; 3], option: &str) {
+        kill_9(&members[0]);
+        members[1..].iter().for_each(|member| wait_for_online_group(member, 2));
+        wait_for_primary(&members[1..]);
+        // A test server's usual init file writes, which `super_read_only` would refuse.
+        let options = [option, "--group-replication-consistency=BEFORE", "--init-file=/dev/null"];
+        members[0].start_again_with(&options).unwrap();
+    }
+
+    /// Waits until `member` sees a group of exactly `size` members, all of which are online.
+    fn wait_for_online_group(member: &Server, size: i64) {
+        let online = "SELECT COUNT(*) * MIN(MEMBER_STATE = 'ONLINE') AS number \
+                      FROM performance_schema.replication_group_members";
+        let mut conn = connect_to(member);
+        // With `BEFORE`, a query would fail or wait while the group changes.
+        conn.batch_execute("SET SESSION group_replication_consistency = 'EVENTUAL'").unwrap();
+        wait_at_most(LONG_PATIENCE, "the group to change", || number(&mut conn, online) == Some(size));
+    }
+}
