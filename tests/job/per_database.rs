@@ -29,6 +29,18 @@ fn a_running_job_is_busy_only_in_its_own_database() {
     }
 }
 
+#[test]
+fn still_holds_needs_the_name_from_lock_name_on_instead_of_the_name_of_the_job() {
+    let database = database_with_ledger();
+    for job in jobs().map(SingletonJob::per_database) {
+        let outcome = job.run(&mut database.connect(), |conn| {
+            let name = job.lock_name_on(conn)?;
+            Ok::<_, JobError>([conn.still_holds(name)?, conn.still_holds(job.name())?])
+        });
+        assert_eq!(outcome.unwrap(), JobOutcome::Ran([true, false]));
+    }
+}
+
 /// Processes of different releases exclude each other only if they use the same lock names, so these names must never
 /// change.
 #[test]

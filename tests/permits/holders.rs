@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use diesel_named_lock::{NamedLock, NamedLockError};
+use diesel_named_lock::{NamedLock, NamedLockError, NamedLockExt};
 
 use testkit::{backend::DbConnection, common::*};
 
@@ -97,6 +97,7 @@ fn a_guard_holds_a_permit_and_reports_its_slot() {
     let mut guard = permits(&name, 2).permit().acquire(connect()).unwrap();
     assert_eq!(guard.names()[0].as_str(), slot(&name, 2));
     assert!(guard.still_holds().unwrap());
+    assert!(!(*guard).still_holds(&*name).unwrap(), "no lock on the server has the name of the permits");
     assert_eq!(holder(&slot(&name, 2)), Some(guard.connection_id().get()));
     guard.release().unwrap();
     first.end().unwrap();

@@ -189,6 +189,10 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     /// risk that the step runs without the lock. Some risk remains, because the session may be killed right after the
     /// server has responded.
     ///
+    /// `name` must be the lock's real name. In a job, get it from `SingletonJob::lock_name_on`, because with an option
+    /// such as `per_database`, this method returns `false` for the job's own name. For a permit or a shared lock,
+    /// acquire a guard and call the guard's `still_holds` instead.
+    ///
     /// # Errors
     ///
     /// If the name is not valid, returns [`NamedLockError::InvalidName`] before any I/O. Returns
