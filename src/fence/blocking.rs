@@ -55,7 +55,7 @@ pub fn next_token<C: AnyConnection>(
 
 /// Checks that `token` is still the newest token of this lock. Use this function if you hold the lock on one connection
 /// and write to the same database on another connection. Also use it on the connection of a quorum, unless all
-/// programs set the same `required_home`.
+/// programs set the same `required_home`. On Galera, `check` is no substitute for `required_home`.
 ///
 /// Call `check` inside the transaction that writes, before that transaction reads or writes anything else. No newer
 /// token is issued until the transaction ends. The next holder of the lock waits for its token, and then sees what you
@@ -66,8 +66,8 @@ pub fn next_token<C: AnyConnection>(
 ///
 /// **On Galera, rely on `check` only if tokens are issued and checked on the same node.** With a quorum, that means
 /// setting the same `required_home` in all programs. MariaDB sometimes fails to report an abort, so a stale write can
-/// commit, or the transaction can return `Ok` although its writes were rolled back.
-/// [The guide](crate::docs::fencing#on-galera) also describes aborts that can happen with one node for tokens.
+/// commit, or the transaction can return `Ok` although its writes were rolled back. That can happen [even on one
+/// node](crate::docs::fencing#on-galera), for example if an `ALTER` or another node's write aborts the transaction.
 ///
 /// Transactions that check several locks can deadlock, which the server resolves with an error (Diesel's
 /// [`SerializationFailure`](diesel::result::DatabaseErrorKind::SerializationFailure)). To avoid deadlocks, always check

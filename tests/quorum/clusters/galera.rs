@@ -168,8 +168,8 @@ fn two_suspended_nodes_cause_lost_and_no_majority_errors_in_time_and_are_used_ag
 /// commits on one of those nodes during that delay.
 ///
 /// The transaction here has only the check and one `INSERT`, which is sent as text. The result does not hold for
-/// transactions in general, because MariaDB can lose the abort of one that runs uncached prepared statements (see
-/// `docs/upstream/lost_abort`).
+/// transactions in general, because MariaDB can lose the abort of one that prepares further statements after its check
+/// (see `docs/upstream/lost_abort`).
 #[test]
 fn a_fenced_insert_sent_as_text_either_fails_or_commits_before_another_node_issues_the_next_token() {
     const ROUNDS: u32 = 200;

@@ -148,7 +148,7 @@ mod special_servers {
             connect_to(member).batch_execute("SET GLOBAL group_replication_consistency = 'BEFORE'").unwrap();
         }
         let running = quorum_of(&members);
-        // Inserts one row from a process that has kept running, and one from a new process.
+        // Inserts one row through a quorum that was in use before the restart, and one through a new quorum.
         let insert = |members: &[Server; 3], rows: [u32; 2]| {
             wait_until_all_nodes_are_used(&running);
             wait_until_server_info_expires();
