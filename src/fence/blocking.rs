@@ -55,7 +55,8 @@ pub fn next_token<C: AnyConnection>(
 
 /// Checks that `token` is still the newest token of this lock. Use this function if you hold the lock on one connection
 /// and write to the same database on another connection. Also use it on the connection of a quorum, unless all
-/// programs set the same `required_home`. On Galera, `check` is no substitute for `required_home`.
+/// programs set the same `required_home`. On a cluster with several writable nodes, `check` is no substitute for
+/// `required_home`.
 ///
 /// Call `check` inside the transaction that writes, before that transaction reads or writes anything else. No newer
 /// token is issued until the transaction ends. The next holder of the lock waits for its token, and then sees what you
@@ -64,10 +65,11 @@ pub fn next_token<C: AnyConnection>(
 /// In a cluster, a holder on another node does not wait for the checking transaction. If that holder gets a newer
 /// token, the cluster aborts the checking transaction instead.
 ///
-/// **On Galera, rely on `check` only if tokens are issued and checked on the same node.** With a quorum, that means
-/// setting the same `required_home` in all programs. MariaDB sometimes fails to report an abort, so a stale write can
-/// commit, or the transaction can return `Ok` although its writes were rolled back. That can happen [even on one
-/// node](crate::docs::fencing#on-galera), for example if an `ALTER` or another node's write aborts the transaction.
+/// **On a cluster with several writable nodes, rely on `check` only if tokens are issued and checked on the same
+/// node.** With a quorum, that means setting the same `required_home` in all programs. Galera and Group Replication can
+/// both fail to report an abort, so a stale write can commit, or the transaction can return `Ok` although its writes
+/// were rolled back. That can happen [even on one node](crate::docs::fencing#on-a-cluster), for example if another
+/// node's write, or an `ALTER` on Galera, aborts the transaction.
 ///
 /// Transactions that check several locks can deadlock, which the server resolves with an error (Diesel's
 /// [`SerializationFailure`](diesel::result::DatabaseErrorKind::SerializationFailure)). To avoid deadlocks, always check

@@ -51,7 +51,8 @@
 //!
 //! A quorum can lose its lock while the closure's session is still alive. So
 //! [writes on its connection need a token too](crate::docs::quorum#what-ok-excludes-and-what-it-does-not), unless all
-//! programs set the same `required_home`. On Galera, [`check`] is no substitute for `required_home`.
+//! programs set the same `required_home`. On a cluster with several writable nodes, [`check`] is no substitute for
+//! `required_home`.
 //!
 //! # The table
 //!
@@ -63,9 +64,10 @@
 //! # What it does not promise
 //!
 //! * **A system that does not compare tokens is not protected.** A token does nothing by itself.
-//! * **On Galera, [`check`] can [let a stale write commit](crate::docs::fencing#on-galera).** Rely on it only if tokens
-//!   are issued and checked on the same node. With a quorum, that means setting the same `required_home` in all
-//!   programs. Even then, an `ALTER` or another node's write can abort the transaction without an error.
+//! * **On a cluster with several writable nodes, [`check`] can [let a stale write
+//!   commit](crate::docs::fencing#on-a-cluster).** Rely on it only if tokens are issued and checked on the same node.
+//!   With a quorum, that means setting the same `required_home` in all programs. Even then, the cluster can abort the
+//!   transaction without an error, for example because of another node's write, or an `ALTER` on Galera.
 //! * **Tokens from different databases can't be compared.** A lock belongs to the whole server, but each database has
 //!   its own table of tokens. All programs that share a lock must therefore use the same current database.
 //! * **Tokens are only as durable as the server's commits.** They survive a crash of the server. They may be lost when

@@ -65,8 +65,9 @@ pub fn next_token<C: AnyConnection>(
 /// token is issued until the transaction ends. See the blocking [`fence::check`](crate::fence::check) for details. A
 /// check that passes takes three round trips.
 ///
-/// **On Galera, rely on `check` only if tokens are issued and checked on the same node.** Even then, [a stale write
-/// can commit](crate::docs::fencing#on-galera) if Galera aborts the transaction, for example because of an `ALTER`.
+/// **On a cluster with several writable nodes, rely on `check` only if tokens are issued and checked on the same
+/// node.** Even then, [a stale write can commit](crate::docs::fencing#on-a-cluster) if the cluster aborts the
+/// transaction, for example because of another node's write, or an `ALTER` on Galera.
 ///
 /// If the future is dropped before it completes, the connection is marked as broken.
 ///

@@ -274,8 +274,8 @@ type Turn = line::Turn<LockName, Infallible>;
 ///   write through the connection that the closure receives. The lock on that node then keeps the writes from
 ///   overlapping, just as a single-server lock does. Without `required_home`, that connection may still be able to
 ///   write while the next section runs on another node.
-/// * **On Galera, `fence::check` is no substitute for `required_home`**, because tokens must be [issued and checked on
-///   the same node](crate::docs::fencing#on-galera).
+/// * **On a cluster with several writable nodes, `fence::check` is no substitute for `required_home`**, because tokens
+///   must be [issued and checked on the same node](crate::docs::fencing#on-a-cluster).
 /// * `Ok` does not mean that the closure's commits have been replicated. If a replica is promoted, for example after a
 ///   crash, the commits that have not reached that replica are lost, as they would be without this crate.
 /// * **All programs must use the same nodes.** They must give the same names to the same servers, and connect to each
