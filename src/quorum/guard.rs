@@ -54,6 +54,10 @@ where
     /// remembers for a second which nodes are writable. On a primary with replicas, begin each `work` with a
     /// [locking read](crate::docs::quorum#a-read-only-home).
     ///
+    /// **A transaction must begin and end within one call**, because the home can change between two calls, for example
+    /// if its session is killed. The later statements would then run outside the transaction, and commit without its
+    /// earlier writes.
+    ///
     /// **After a read-only home has refused anything, release the guard, pause, and [acquire the lock
     /// again](crate::docs::quorum#retrying-after-a-refusal).** The release may return `TransactionLeftOpen`, but still
     /// frees the lock. A retry under the same guard may never reach the new primary, because a promotion does not
