@@ -34,6 +34,7 @@ pub(crate) mod connection;
 pub(crate) mod hook;
 #[cfg(feature = "async")]
 pub(crate) mod idle_scope;
+pub(crate) mod kill;
 pub(crate) mod kind;
 #[cfg(feature = "async")]
 pub(crate) mod nonblocking;
@@ -61,6 +62,9 @@ use crate::statement::{
 /// How long to wait for a response before the connection counts as dead. Any time that the statement may spend waiting
 /// for a lock is added to this limit.
 pub(crate) const RESPONSE_LIMIT: Duration = Duration::from_secs(10);
+
+/// The target of all log messages.
+pub(crate) const TARGET: &str = "diesel_named_lock";
 
 /// The operations that the protocols need on a connection of type `C`.
 ///

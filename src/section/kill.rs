@@ -5,36 +5,13 @@ use std::time::Duration;
 use diesel::result::{DatabaseErrorKind, Error, QueryResult};
 
 use super::queries::who_holds;
+pub(crate) use crate::driver::kill::kill_own;
 use crate::{
-    driver::{
-        Driver,
-        out_of_sync::OutOfSync,
-        retry::{batch_with_retry, pauses},
-    },
+    driver::{Driver, out_of_sync::OutOfSync, retry::batch_with_retry},
     name::LockName,
     session::ConnectionId,
-    statement::session::{ALLOW_KILL_WITHOUT_MAJORITY, ExpireOwn, Kill},
+    statement::session::{ALLOW_KILL_WITHOUT_MAJORITY, Kill},
 };
-
-/// Makes this connection's session kill itself, and marks the connection as broken. Soon afterwards, the server rolls
-/// back any open transaction and frees the session's locks. If a pool keeps broken connections, the pool finds this
-/// connection dead at the next checkout.
-///
-/// Failures are not reported, because if the connection is gone, its session has ended or soon will.
-pub(crate) async fn kill_own<D: Driver<C>, C>(conn: &mut C) {
-    D::mark_broken(conn);
-    // `KILL QUERY` may interrupt our `KILL`. We can't detect the interruption, because a session that successfully
-    // kills itself gets an error too. We therefore send the `KILL` several times. Once the connection is gone, the
-    // remaining attempts send nothing.
-    let mut pauses = pauses();
-    while D::kill_own(conn).await {
-        let Some(pause) = pauses.next() else {
-            let _ = D::execute(conn, ExpireOwn).await;
-            return;
-        };
-        D::pause(pause).await;
-    }
-}
 
 /// Kills `session` if it holds the lock, and waits until it no longer holds the lock.
 ///

@@ -8,6 +8,7 @@ use std::{error::Error, time::Duration};
 use log::{debug, warn};
 
 use super::tracker::LockTracker;
+pub(crate) use crate::driver::TARGET;
 use crate::{error::NamedLockError, name::names::Names};
 
 pub(crate) fn acquired(tracker: &LockTracker, waited: Duration) {
@@ -70,5 +71,3 @@ pub(crate) fn dropped(tracker: &LockTracker) {
     let on = if connection == 0 { String::new() } else { format!(" on connection {connection}") };
     warn!(target: TARGET, connection; "{names}: the future was dropped before the release{on}, so the session is killed");
 }
-
-pub(crate) const TARGET: &str = "diesel_named_lock";
