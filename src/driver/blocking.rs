@@ -19,6 +19,7 @@ use super::{
     Driver, cache,
     connection::AnyConnection,
     hook,
+    kind::wraps_async,
     retry::{Failed, error_number},
     status,
 };
@@ -46,6 +47,10 @@ impl<C: AnyConnection> Driver<C> for Blocking {
         Mariadb: QueryMetadata<S::SqlType>,
     {
         query(conn, statement, |conn, error| Failed { number: ready(error_number::<Self, C>(conn, &error)), error })
+    }
+
+    fn recognises_deadlocks() -> bool {
+        !wraps_async::<C>()
     }
 
     async fn execute<S: Sql + 'static>(conn: &mut C, statement: S) -> QueryResult<()> {

@@ -14,7 +14,13 @@ use diesel::{
 };
 use scopeguard::ScopeGuard;
 
-use super::{connection::AnyConnection, hook, kind::wraps_async};
+use super::{
+    abort::{self, Sent},
+    blocking::{Blocking, ready},
+    connection::AnyConnection,
+    hook,
+    kind::wraps_async,
+};
 use crate::statement::backend::NamedLockBackend;
 
 /// The maximum number of attempts to probe the cache setting. `KILL QUERY` may interrupt the probe, so it is retried.
@@ -47,13 +53,13 @@ pub(crate) fn clear<C: AnyConnection>(conn: &mut C) {
 /// Clears the cache. If the probe can't determine whether the cache was enabled, the cache stays disabled, which is
 /// slower but always correct.
 ///
-/// The probe overwrites the server's record of the last error.
+/// The probe overwrites the server's record of the last error. If the probe receives an [abort], it kills the session.
 pub(crate) fn clear_on_any_driver<C: AnyConnection>(conn: &mut C) {
     let was_on = {
         let mut conn = scopeguard::guard(&mut *conn, switch_off);
         // Prefer `DO`, because a prepared `SET` can break the application's batches behind ProxySQL (see `proxysql`).
         // The last attempt uses `SET`, because a Galera node without a majority refuses `DO`.
-        (1..PROBE_ATTEMPTS).find_map(|_| is_on(*conn, DO).ok()).or_else(|| is_on(*conn, SET).ok())
+        (1..PROBE_ATTEMPTS).find_map(|_| probe(*conn, DO)).or_else(|| probe(*conn, SET))
     };
     if was_on == Some(true) {
         conn.set_prepared_statement_cache_size(CacheSize::Unbounded);
@@ -79,6 +85,18 @@ pub(super) fn clear_after_first_acquire<C: AnyConnection>(conn: &mut C) {
 
 fn switch_off<C: AnyConnection>(conn: &mut C) {
     conn.set_prepared_statement_cache_size(CacheSize::Disabled);
+}
+
+/// Makes one attempt at the probe, and returns `None` if it fails.
+fn probe<C: AnyConnection, const KEY: u8>(conn: &mut C, first: Probe<KEY>) -> Option<bool> {
+    let probed = is_on(conn, first);
+    match ready(abort::pass_on::<Blocking, C, _>(conn, probed, Sent::Prepared)) {
+        Ok(probed) => probed.ok(),
+        Err(abort) => {
+            ready(abort::kill_session::<Blocking, C>(conn, "clearing the statement cache", &abort));
+            None
+        }
+    }
 }
 
 /// Returns whether the statement cache is enabled.

@@ -13,8 +13,9 @@
 //!   response. The driver detects the mismatch with a nonce and a time limit (`out_of_sync`, `idle_scope`). `close`
 //!   closes the socket of a cancelled section.
 //!
-//! Both drivers use `retry` to retry failed statements and to read the server's error number. `connection` defines the
-//! public connection traits, and `access` lets a section reach a connection that is borrowed, owned or wrapped.
+//! Both drivers use `retry` to retry failed statements and to read the server's error number, `abort` to recognise the
+//! error that a retry must not hide, and `kill` to end their own session. `connection` defines the public connection
+//! traits, and `access` lets a section reach a connection that is borrowed, owned or wrapped.
 //! `transaction` and `prepared_transaction` send transaction statements without Diesel's transaction manager.
 //!
 //! # Terms
@@ -25,6 +26,7 @@
 //! - A *hook* is the `Instrumentation` of a connection. An application's hook runs during every statement, so any
 //!   statement may panic.
 
+pub(crate) mod abort;
 pub(crate) mod access;
 pub(crate) mod blocking;
 pub(crate) mod cache;
@@ -91,6 +93,21 @@ pub(crate) trait Driver<C> {
             Ok(response) => Ok(response),
             Err(error) => Err(Failed { number: error_number::<Self, C>(conn, &error).await, error }),
         }
+    }
+
+    /// Returns whether a prepared statement that gets error 1213 is sure to fail with `SerializationFailure`.
+    /// diesel-async 0.9 reports that error as `Unknown`.
+    fn recognises_deadlocks() -> bool {
+        true
+    }
+
+    /// Queries whether the last error that the server has recorded for the session is error 1213. Returns `false` if
+    /// the record can't be read.
+    async fn has_recorded_deadlock(conn: &mut C) -> bool
+    where
+        Self: Sized,
+    {
+        abort::read_recorded_deadlock::<Self, C>(conn).await
     }
 
     /// Executes a statement that returns no rows.

@@ -2,7 +2,7 @@
 
 use std::{
     future::poll_fn,
-    pin::pin,
+    pin::{Pin, pin},
     sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
@@ -20,8 +20,8 @@ use futures_core::Stream;
 use tokio::time::{sleep, timeout};
 
 use super::{
-    Driver, close::Handle, connection::nonblocking::AnyConnection, idle_scope::response_limit, out_of_sync::OutOfSync,
-    status::nonblocking as status,
+    Driver, abort::read_recorded_deadlock, close::Handle, connection::nonblocking::AnyConnection,
+    idle_scope::response_limit, out_of_sync::OutOfSync, status::nonblocking as status,
 };
 use crate::statement::{
     Statement,
@@ -58,6 +58,18 @@ impl<C: AnyConnection, H: Handle<Conn = C>> Driver<H> for Nonblocking {
             }
         });
         response.inspect_err(|error| mark_if_out_of_sync(handle.conn(), error))
+    }
+
+    fn recognises_deadlocks() -> bool {
+        false
+    }
+
+    /// The future is boxed and its type is erased, because every retried statement contains it. Otherwise, the futures
+    /// of callers would grow, and reach the compiler's recursion limit sooner.
+    async fn has_recorded_deadlock(handle: &mut H) -> bool {
+        let read: Pin<Box<dyn Future<Output = bool> + Send>> =
+            Box::pin(read_recorded_deadlock::<Self, C>(handle.conn()));
+        read.await
     }
 
     async fn execute<S: Sql + 'static>(handle: &mut H, statement: S) -> QueryResult<()> {

@@ -5,10 +5,15 @@ use std::{iter::Map, ops::Range, time::Duration};
 use diesel::{
     expression::QueryMetadata,
     mysql::Mysql,
-    result::{DatabaseErrorKind, Error, QueryResult},
+    result::{Error, QueryResult},
 };
 
-use super::{Driver, kind::Pooling, out_of_sync::OutOfSync};
+use super::{
+    Driver,
+    abort::{self, Sent, is_abort, is_serialization_failure},
+    kind::Pooling,
+    out_of_sync::OutOfSync,
+};
 use crate::statement::{
     Statement,
     backend::{Mariadb, Sql},
@@ -28,8 +33,8 @@ const CONFLICT_IN_GROUP: i32 = 3101;
 /// The error numbers for a write that was refused because of `read_only`, `super_read_only` or `innodb_read_only`.
 pub(crate) const READ_ONLY: [i32; 4] = [1036, 1290, 1836, 1874];
 
-/// Evaluates `$attempt` until it succeeds or `$policy` allows no further retry. The policy is a [`RetryOn`] or
-/// [`AnyError`].
+/// Evaluates `$attempt` until it succeeds or `$policy` allows no further retry. The policy is a [`RetryOn`],
+/// [`AnyError`] or [`DeferAbort`]. Only the last of these retries after an [abort].
 ///
 /// This is a macro because a function would have to take a closure, and the futures of async callers would then not be
 /// `Send`.
@@ -74,11 +79,13 @@ impl RetryOn {
         error: Error,
     ) -> Result<Duration, Failed> {
         let number = error_number::<D, C>(conn, &error).await;
+        let Failed { error, .. } = Failed::new::<D, C>(conn, number, error);
+        let may_retry = self.includes(number) && !is_abort::<D, C>(conn, &error);
         D::clear_cache(conn);
         if number.is_some_and(|number| READ_ONLY.contains(&number)) {
             leave_read_only_server::<D, C>(conn).await;
         }
-        let pause = if self.includes(number) { attempts.next_pause(error) } else { Err(error) };
+        let pause = if may_retry { attempts.next_pause(error) } else { Err(error) };
         pause.map_err(|error| Failed { number, error })
     }
 
@@ -106,14 +113,37 @@ async fn leave_read_only_server<D: Driver<C>, C>(conn: &mut C) {
     }
 }
 
-/// A policy that retries without looking at the error number. The policy suits idempotent statements that never wait.
-/// For such statements, a retry is cheaper than reading the number.
-struct AnyError;
+/// A policy that retries after any error but an [abort]. The policy suits idempotent statements that never wait. For
+/// such statements, a retry is cheaper than reading the error number.
+struct AnyError(Sent);
 
 impl AnyError {
-    #[expect(clippy::extra_unused_type_parameters, reason = "`retry!` calls both policies alike")]
-    async fn next_pause<D, C>(self, _: &mut C, attempts: &mut Attempts, error: Error) -> QueryResult<Duration> {
-        attempts.next_pause(error)
+    async fn next_pause<D: Driver<C>, C>(
+        self,
+        conn: &mut C,
+        attempts: &mut Attempts,
+        error: Error,
+    ) -> QueryResult<Duration> {
+        abort::pass_on::<D, C, _>(conn, Err(error), self.0).await?.or_else(|error| attempts.next_pause(error))
+    }
+}
+
+/// A policy for a clean-up step that must be completed even after an [abort]. It stores the abort, which the caller
+/// must report afterwards, and repeats the step. It retries after no other error.
+pub(crate) struct DeferAbort<'a>(pub(crate) &'a mut Option<Error>);
+
+impl DeferAbort<'_> {
+    pub(crate) async fn next_pause<D: Driver<C>, C>(
+        self,
+        conn: &mut C,
+        _: &mut Attempts,
+        error: Error,
+    ) -> QueryResult<Duration> {
+        if self.0.is_some() || !is_abort::<D, C>(conn, &error) {
+            return Err(error);
+        }
+        *self.0 = Some(error);
+        Ok(Duration::ZERO)
     }
 }
 
@@ -125,7 +155,7 @@ where
     Mysql: QueryMetadata<S::SqlType>,
     Mariadb: QueryMetadata<S::SqlType>,
 {
-    retry!(D, conn, AnyError, D::query(conn, statement).await)
+    retry!(D, conn, AnyError(Sent::Prepared), D::query(conn, statement).await)
 }
 
 pub(crate) async fn execute_with_retry<D, C, S>(conn: &mut C, statement: S) -> QueryResult<()>
@@ -133,11 +163,11 @@ where
     D: Driver<C>,
     S: Sql + Copy + 'static,
 {
-    retry!(D, conn, AnyError, D::execute(conn, statement).await.inspect_err(|_| D::clear_cache(conn)))
+    retry!(D, conn, AnyError(Sent::Prepared), D::execute(conn, statement).await.inspect_err(|_| D::clear_cache(conn)))
 }
 
 pub(crate) async fn batch_with_retry<D: Driver<C>, C>(conn: &mut C, sql: &str) -> QueryResult<()> {
-    retry!(D, conn, AnyError, D::batch(conn, sql).await)
+    retry!(D, conn, AnyError(Sent::AsText), D::batch(conn, sql).await)
 }
 
 type Pauses = Map<Range<u32>, fn(u32) -> Duration>;
@@ -187,6 +217,12 @@ pub(crate) struct Failed {
 }
 
 impl Failed {
+    /// Combines `error` with the result of [`error_number`]. An [abort] becomes a `SerializationFailure`.
+    pub(crate) fn new<D: Driver<C>, C>(conn: &mut C, number: Option<i32>, error: Error) -> Self {
+        let is_abort = number == Some(DEADLOCK) && abort::is_in_transaction::<D, C>(conn);
+        Self { number, error: if is_abort { abort::into_serialization_failure(error) } else { error } }
+    }
+
     /// Returns whether the statement may succeed later, or on another connection.
     #[cfg(feature = "job")]
     pub(crate) fn is_transient(&self) -> bool {
@@ -203,6 +239,8 @@ impl Failed {
 }
 
 /// Reads the error number of `error` from the server. Call this right after the failure, before any other statement.
+///
+/// Also returns [`DEADLOCK`] if one of the statements that read the number receives an [abort].
 pub(crate) async fn error_number<D: Driver<C>, C>(conn: &mut C, error: &Error) -> Option<i32> {
     // On a connection that is out of sync, the next responses belong to earlier statements, which may still be waiting
     // for a lock.
@@ -210,17 +248,26 @@ pub(crate) async fn error_number<D: Driver<C>, C>(conn: &mut C, error: &Error) -
         return None;
     }
     // Diesel recognises a deadlock without our query, so this works even in a session with `max_error_count = 0`.
-    if matches!(error, Error::DatabaseError(DatabaseErrorKind::SerializationFailure, _)) {
+    if is_serialization_failure(error) {
         return Some(DEADLOCK);
     }
     for get in GET_DIAGNOSTICS {
-        D::batch(conn, get).await.ok()?;
+        let stored = D::batch(conn, get).await;
+        let Ok(stored) = abort::pass_on::<D, C, _>(conn, stored, Sent::AsText).await else { return Some(DEADLOCK) };
+        stored.ok()?;
     }
-    query_with_retry::<D, C, _>(conn, &ErrorNumber).await.ok()?
+    let number = match query_with_retry::<D, C, _>(conn, &ErrorNumber).await {
+        Ok(number) => number,
+        Err(error) => return is_abort::<D, C>(conn, &error).then_some(DEADLOCK),
+    };
+    // The number is that of the first error in the server's record, but an abort is the last.
+    let may_be_abort = !D::recognises_deadlocks() && abort::is_in_transaction::<D, C>(conn);
+    if may_be_abort && D::has_recorded_deadlock(conn).await { Some(DEADLOCK) } else { number }
 }
 
 #[cfg(test)]
 mod tests {
+    use diesel::result::DatabaseErrorKind;
 
     use super::*;
 

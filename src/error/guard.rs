@@ -61,7 +61,9 @@ pub enum KeepAliveError<G> {
         /// queried.
         longest: Option<Duration>,
     },
-    /// The query for the session's `wait_timeout` failed. The lock is probably lost.
+    /// The query for the session's `wait_timeout` failed. The lock is probably lost, unless the error is a
+    /// `SerializationFailure`, which means that Galera has [aborted the open
+    /// transaction](crate::docs::servers_and_proxies#aborted-transactions).
     #[error("`wait_timeout` of the session can't be read: {source}")]
     #[non_exhaustive]
     Database {

@@ -342,6 +342,9 @@ pub enum NamedLockError {
     /// A database error that comes from the closure rather than from locking. If the section runs in a transaction, the
     /// error may also come from `BEGIN` or `COMMIT`.
     ///
+    /// Inside a transaction on Galera, one of this crate's statements may also report [that the transaction was
+    /// aborted](crate::docs::servers_and_proxies#aborted-transactions). The error is then a `SerializationFailure`.
+    ///
     /// If the closure's statement failed because the session died, the lock has been lost as well.
     #[error(transparent)]
     Database(Diesel),
@@ -370,7 +373,8 @@ impl NamedLockError {
     /// The result is `true` for [`Lost`](Self::Lost), [`ConnectionSwapped`](Self::ConnectionSwapped) and
     /// [`TransactionLeftOpen`](Self::TransactionLeftOpen). It is also `true` for [`Database`](Self::Database), which
     /// comes from the closure itself or from the `BEGIN` or `COMMIT` around the closure. So after a failed `BEGIN`, the
-    /// result is `true` although the closure has not run.
+    /// result is `true` although the closure has not run. The same applies to a re-entrant section that finds at its
+    /// start that its transaction was aborted.
     ///
     /// ```
     /// use diesel_named_lock::NamedLockError;

@@ -43,7 +43,7 @@ impl SingletonJob {
         loop {
             let query = sql::old_keys(job, before, after.as_deref());
             let old = retry!(D, conn, RetryOn::UnknownError, D::rows(conn, query.clone()).await);
-            let old: Vec<(Vec<u8>, bool)> = old.map_err(|failed| self.read_error(failed))?;
+            let old: Vec<(Vec<u8>, bool)> = old.map_err(|failed| self.read_error::<D, C>(conn, failed))?;
             after = old.last().map(|(key, _)| key.clone());
             let keys = self.keys_not_running::<D, C>(conn, old).await?;
             commit_with_retry::<D, C>(conn).await.map_err(ledger_error)?;

@@ -35,6 +35,7 @@ use super::{
 use crate::{
     driver::{
         Driver,
+        abort::is_abort,
         retry::{Failed, UNKNOWN_COLUMN},
         transaction::commit_first,
     },
@@ -119,8 +120,10 @@ impl SingletonJob {
             return Ok(self.clone());
         }
         let database = ledger::database::<D, C>(conn).await;
-        let database =
-            database.map_err(|failed| NamedLockError::Broken { name: self.name().clone(), source: failed.error })?;
+        let database = database.map_err(|Failed { error: source, .. }| match is_abort::<D, C>(conn, &source) {
+            true => NamedLockError::Database(source),
+            false => NamedLockError::Broken { name: self.name().clone(), source },
+        })?;
         let database =
             database.ok_or_else(|| JobError::NoLedger { job: self.name().clone(), source: Error::NotFound })?;
         // Ignore letter case, because some systems treat names that differ only in case as the same database.
@@ -197,7 +200,10 @@ impl SingletonJob {
 
     pub(super) async fn snapshot<D: Driver<C>, C>(&self, conn: &mut C) -> Result<Snapshot, JobError> {
         let query = sql::snapshot(self.name().as_str(), self.key.as_deref(), &self.policy);
-        ledger::read::<D, C>(conn, &query).await.map(Snapshot::new).map_err(|failed| self.read_error(failed))
+        ledger::read::<D, C>(conn, &query)
+            .await
+            .map(Snapshot::new)
+            .map_err(|failed| self.read_error::<D, C>(conn, failed))
     }
 
     /// Reads the job's rows like [`snapshot`](Self::snapshot), but returns `OutdatedLedger` if the job's options need
@@ -243,7 +249,7 @@ impl SingletonJob {
     pub(super) async fn skip_if_running<D: Driver<C>, C>(&self, conn: &mut C) -> Result<(), Skip> {
         let holder = match self.last_run::<D, C>(conn).await? {
             Some(run) if run.state == JobState::Running => {
-                Some(describe_session::<D, C>(conn, run.connection_id).await)
+                Some(describe_session::<D, C>(conn, run.connection_id).await.map_err(JobError::from)?)
             }
             _ => None,
         };
@@ -369,10 +375,14 @@ impl SingletonJob {
         section.value.and_then(|_| Err(JobError::from(error).into()))
     }
 
-    pub(super) fn read_error(&self, failed: Failed) -> JobError {
-        match failed.is_missing_table() {
-            true => JobError::NoLedger { job: self.name().clone(), source: failed.error },
-            false => self.ledger_error(failed),
+    pub(super) fn read_error<D: Driver<C>, C>(&self, conn: &mut C, failed: Failed) -> JobError {
+        if is_abort::<D, C>(conn, &failed.error) {
+            // `Ledger` would count as transient, but repeating only the read would commit half of the transaction.
+            failed.error.into()
+        } else if failed.is_missing_table() {
+            JobError::NoLedger { job: self.name().clone(), source: failed.error }
+        } else {
+            self.ledger_error(failed)
         }
     }
 

@@ -12,7 +12,10 @@ use super::{
     snapshot::Snapshot,
     sql,
 };
-use crate::{driver::Driver, section::queries::who_holds};
+use crate::{
+    driver::{Driver, retry::Failed},
+    section::queries::who_holds,
+};
 
 impl SingletonJob {
     pub(super) async fn last_run<D: Driver<C>, C>(&self, conn: &mut C) -> Result<Option<JobStatus>, JobError> {
@@ -32,7 +35,10 @@ impl SingletonJob {
             });
             let holder = match row.has_ended() || is_superseded {
                 true => None,
-                false => who_holds::<D, C>(conn, &lock).await.map_err(|error| self.connection_error(error))?.holder,
+                false => match who_holds::<D, C>(conn, &lock).await {
+                    Ok(ownership) => ownership.holder,
+                    Err(error) => return Err(self.read_error::<D, C>(conn, Failed { number: None, error })),
+                },
             };
             let status = self.status_of(row, holder == Some(row.connection_id.into()));
             // We checked the lock after reading the row, so a run that ended in between looks abandoned. Report an
@@ -59,7 +65,7 @@ impl SingletonJob {
         // If this job has periods, its retry options apply to the periods, so don't judge its keys by them.
         let policy = if self.policy.period.is_some() { Policy::default() } else { self.policy.clone() };
         let mut keys = Vec::new();
-        for row in rows.map_err(|failed| self.read_error(failed))? {
+        for row in rows.map_err(|failed| self.read_error::<D, C>(conn, failed))? {
             let job = Self { key: row.key(), policy: policy.clone(), ..self.clone() };
             if job.status_of(&row, false).given_up
                 && (row.has_ended() || job.last_run::<D, C>(conn).await?.is_some_and(|run| run.given_up))

@@ -66,9 +66,10 @@ impl Watch {
     /// Returns whether the lock counts as lost. That happens in two cases:
     ///
     /// * A ping and all of its retries have failed. This normally means that the session has ended, which frees its
-    ///   locks.
-    /// * The last successful ping was so long ago that the server may have closed the session. This check applies to
-    ///   a job's `run_kept_alive`, and inside the closure of an async section that has an idle limit. The blocking
+    ///   locks. A single ping is enough if it finds that Galera has [aborted Diesel's open
+    ///   transaction](crate::docs::servers_and_proxies#aborted-transactions).
+    /// * The last successful ping was so long ago that the server may have closed the session. This check applies to a
+    ///   job's `run_kept_alive`, and inside the closure of an async section that has an idle limit. The blocking
     ///   [`keep_alive_while`](crate::NamedLockExt::keep_alive_while) does not make this check.
     ///
     /// Once this method has returned `true`, it always returns `true`. You should then stop computing, because the

@@ -145,8 +145,8 @@
 //!   you.
 //! * **`sql_select_limit` also limits Diesel's list of the applied migrations.** A migration that is missing from that
 //!   list would run again, so don't set this variable.
-//! * **Only programs that acquire the lock are excluded.** `diesel migration run` does not acquire it, so
-//!   [run that command under `named-lock run`](crate::docs::migrations#diesels-command-line).
+//! * **Only programs that acquire the lock are excluded.** `diesel migration run` does not acquire it, so [run that
+//!   command under `named-lock run`](crate::docs::migrations#diesels-command-line).
 //! * **A revert is not idempotent.** If several processes call `revert_last_migration_locked`, each reverts one
 //!   migration.
 
@@ -180,6 +180,7 @@ use self::{
 };
 use crate::{
     driver::{
+        abort::is_abort,
         blocking::{Blocking, ready},
         cache,
         connection::{AnyConnection, NamedLockConnection},
@@ -423,6 +424,9 @@ pub fn database_lock<C: AnyConnection>(conn: &mut C) -> Result<NamedLock, Migrat
     const PREFIX: &str = "diesel-migrations";
     let database = match ready(current_database::<Blocking, C>(conn)) {
         Ok(database) => database,
+        Err(failed) if is_abort::<Blocking, C>(conn, &failed.error) => {
+            return Err(NamedLockError::Database(failed.error).into());
+        }
         // This connection is marked as broken. Say so, because the driver's error alone would suggest a server outage.
         Err(failed) if status::depth(conn).is_err() => {
             return Err(NamedLockError::Broken { name: LockName::from_static(PREFIX), source: failed.error }.into());
@@ -430,7 +434,7 @@ pub fn database_lock<C: AnyConnection>(conn: &mut C) -> Result<NamedLock, Migrat
         Err(failed) => return Err(MigrationError::unplanned(failed.error)),
     };
     let database = folded(&database.ok_or(MigrationError::NoDatabase)?);
-    proxysql::keep_batches_working(conn);
+    proxysql::keep_batches_working(conn).map_err(NamedLockError::Database)?;
     cache::clear_on_any_driver(conn);
     let lock = NamedLock::new(LockName::hashed(&format!("{PREFIX}:{database}")))?;
     Ok(lock.idle_limit(IDLE_LIMIT))

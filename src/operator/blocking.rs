@@ -119,7 +119,8 @@ impl NamedLock {
     ///
     /// # Errors
     ///
-    /// Returns Diesel's error if the server does not respond.
+    /// Returns Diesel's error if the server does not respond, or if Galera has [aborted the open
+    /// transaction](crate::docs::servers_and_proxies#aborted-transactions).
     pub fn holders<C: AnyConnection>(&self, conn: &mut C) -> QueryResult<Vec<SessionInfo>> {
         ready(protocol::holders::<Blocking, C>(conn, self))
     }
@@ -245,7 +246,8 @@ impl LockName {
     ///
     /// # Errors
     ///
-    /// Returns Diesel's error if the server does not respond.
+    /// Returns Diesel's error if the server does not respond, or if Galera has [aborted the open
+    /// transaction](crate::docs::servers_and_proxies#aborted-transactions).
     pub fn is_free<C: AnyConnection>(&self, conn: &mut C) -> QueryResult<bool> {
         Ok(ready(who_holds::<Blocking, C>(conn, self))?.is_free())
     }
@@ -269,7 +271,8 @@ impl LockName {
     ///
     /// # Errors
     ///
-    /// Returns Diesel's error if the server does not respond.
+    /// Returns Diesel's error if the server does not respond, or if Galera has [aborted the open
+    /// transaction](crate::docs::servers_and_proxies#aborted-transactions).
     pub fn holder<C: AnyConnection>(&self, conn: &mut C) -> QueryResult<Option<SessionInfo>> {
         ready(describe_holder::<Blocking, C>(conn, self))
     }

@@ -20,7 +20,8 @@ use crate::{
 ///
 /// # Errors
 ///
-/// Returns Diesel's error if the server does not respond.
+/// Returns Diesel's error if the server does not respond, or if Galera has [aborted the open
+/// transaction](crate::docs::servers_and_proxies#aborted-transactions).
 pub fn is_free<C: AnyConnection>(conn: &mut C, name: &LockName) -> impl Future<Output = QueryResult<bool>> + Send {
     async move {
         let mut conn = poison_on_drop(conn);
@@ -46,7 +47,8 @@ pub fn is_free<C: AnyConnection>(conn: &mut C, name: &LockName) -> impl Future<O
 ///
 /// # Errors
 ///
-/// Returns Diesel's error if the server does not respond.
+/// Returns Diesel's error if the server does not respond, or if Galera has [aborted the open
+/// transaction](crate::docs::servers_and_proxies#aborted-transactions).
 pub fn holder<C: AnyConnection>(
     conn: &mut C,
     name: &LockName,
@@ -74,7 +76,8 @@ pub fn holder<C: AnyConnection>(
 ///
 /// # Errors
 ///
-/// Returns Diesel's error if the server does not respond.
+/// Returns Diesel's error if the server does not respond, or if Galera has [aborted the open
+/// transaction](crate::docs::servers_and_proxies#aborted-transactions).
 pub fn holders<C: AnyConnection>(
     conn: &mut C,
     lock: &NamedLock,

@@ -63,7 +63,7 @@ pub(crate) async fn holders<D: Driver<C>, C>(conn: &mut C, lock: &NamedLock) -> 
     let mut holders: Vec<SessionInfo> = Vec::new();
     for session in holder_ids.into_iter().flatten() {
         if holders.iter().all(|holder| holder.connection_id != session) {
-            holders.push(describe_session::<D, C>(conn, session).await);
+            holders.push(describe_session::<D, C>(conn, session).await?);
         }
     }
     Ok(holders)
@@ -75,7 +75,7 @@ pub(crate) async fn break_lock<D: Driver<C>, C>(
 ) -> Result<Option<SessionInfo>, OperatorError> {
     let lookup = who_holds::<D, C>(conn, name).await?;
     let Some(session) = lookup.holder else { return Ok(None) };
-    let holder = describe_session::<D, C>(conn, session).await;
+    let holder = describe_session::<D, C>(conn, session).await?;
     Ok(kill_holder::<D, C>(conn, name, session).await?.then_some(holder))
 }
 

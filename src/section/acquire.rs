@@ -13,7 +13,12 @@ use super::{
     waiting::{timed_out, wait_for_lock},
 };
 use crate::{
-    driver::{Driver, out_of_sync::OutOfSync, retry::query_with_retry},
+    driver::{
+        Driver,
+        abort::is_abort,
+        out_of_sync::OutOfSync,
+        retry::{DeferAbort, query_with_retry, retry},
+    },
     error::NamedLockError,
     name::{
         LockName,
@@ -188,9 +193,12 @@ impl LockTracker {
             self.record_idle_limit(limit);
             return Ok(());
         };
+        if is_abort::<D, C>(conn, &source) {
+            return Err(NamedLockError::Database(source));
+        }
         let name = self.names.first().clone();
         // Don't discard a session that still responds, because it may hold the lock of an outer section.
-        if !OutOfSync::is(&source) && ping::<D, C>(conn).await.is_ok() {
+        if !OutOfSync::is(&source) && retry!(D, conn, DeferAbort(&mut self.abort), ping::<D, C>(conn).await).is_ok() {
             return Err(NamedLockError::Interrupted { name, waited: deadline.elapsed(), source: Some(source) });
         }
         D::mark_broken(conn);
@@ -229,6 +237,7 @@ impl LockTracker {
                 self.was_not_held = !ownership.is_own_session();
                 self.check_session::<D, C>(conn, index, ownership.own_session).map(|()| ownership.is_own_session())
             }
+            Err(source) if is_abort::<D, C>(conn, &source) => Err(NamedLockError::Database(source)),
             Err(source) => {
                 // No lock was requested yet, but the query failed despite retries, so the connection can't be trusted.
                 self.kill::<D, C>(conn).await;

@@ -7,7 +7,12 @@ use diesel::result::{DatabaseErrorKind, Error, QueryResult};
 use super::queries::who_holds;
 pub(crate) use crate::driver::kill::kill_own;
 use crate::{
-    driver::{Driver, out_of_sync::OutOfSync, retry::batch_with_retry},
+    driver::{
+        Driver,
+        abort::{self, Sent},
+        out_of_sync::OutOfSync,
+        retry::{DeferAbort, batch_with_retry, retry},
+    },
     name::LockName,
     session::ConnectionId,
     statement::session::{ALLOW_KILL_WITHOUT_MAJORITY, Kill},
@@ -44,14 +49,15 @@ pub(crate) async fn kill_holder<D: Driver<C>, C>(
             // If no `KILL` of ours has succeeded, the session has ended or released the lock without our help.
             return Ok(pause > 0 && killed.is_ok());
         }
-        killed = match D::execute(conn, Kill(session)).await {
+        let sent = D::execute(conn, Kill(session)).await;
+        killed = match abort::pass_on::<D, C, _>(conn, sent, Sent::Prepared).await? {
             Err(error) if OutOfSync::is(&error) => {
                 D::mark_broken(conn);
                 return Err(error);
             }
             // An earlier `KILL` succeeded, so this one may have failed because the session is already gone.
             Err(_) if pause > 0 && killed.is_ok() => Ok(()),
-            Err(_) => kill_without_majority::<D, C>(conn, session).await,
+            Err(_) => kill_without_majority::<D, C>(conn, session).await?,
             Ok(()) => Ok(()),
         };
     }
@@ -60,12 +66,19 @@ pub(crate) async fn kill_holder<D: Driver<C>, C>(
 }
 
 /// Retries `KILL` with `wsrep_dirty_reads` enabled, because a Galera node without a majority refuses a plain `KILL`.
-async fn kill_without_majority<D: Driver<C>, C>(conn: &mut C, session: ConnectionId) -> QueryResult<()> {
+///
+/// Returns the result of the `KILL`. The outer error is an abort of Diesel's transaction.
+async fn kill_without_majority<D: Driver<C>, C>(conn: &mut C, session: ConnectionId) -> QueryResult<QueryResult<()>> {
     let [allow, forbid] = ALLOW_KILL_WITHOUT_MAJORITY;
-    let allowed = D::batch(conn, allow).await.is_ok();
+    let allowed = D::batch(conn, allow).await;
+    if abort::pass_on::<D, C, _>(conn, allowed, Sent::AsText).await?.is_err() {
+        // Send nothing after the `KILL`, because the caller may still want to read its error number.
+        return Ok(D::execute(conn, Kill(session)).await);
+    }
     let killed = D::execute(conn, Kill(session)).await;
-    if allowed && batch_with_retry::<D, C>(conn, forbid).await.is_err() {
+    let (killed, mut abort) = (abort::pass_on::<D, C, _>(conn, killed, Sent::Prepared).await, None);
+    if retry!(D, conn, DeferAbort(&mut abort), batch_with_retry::<D, C>(conn, forbid).await).is_err() {
         kill_own::<D, C>(conn).await;
     }
-    killed
+    abort.map_or(killed, Err)
 }

@@ -28,9 +28,11 @@
 //! # Files
 //!
 //! `acquire` and `release` contain the main path. They use `waiting` to wait for one lock, `several` for batches of
-//! locks, `slots` for permits and shared locks, and `reentry` for a re-entrant section inside a transaction. The
-//! helpers in `queries`, `kill`, `idle_limit` and `clean` need no tracker, and other modules use them as well.
+//! locks, `slots` for permits and shared locks, and `reentry` and `abort` for a re-entrant section inside a
+//! transaction. The helpers in `queries`, `kill`, `idle_limit` and `clean` need no tracker, and other modules use them
+//! as well.
 
+mod abort;
 pub(crate) mod acquire;
 pub(crate) mod clean;
 pub(crate) mod idle_limit;

@@ -23,6 +23,9 @@ pub struct Section<T> {
     /// [`Lost`](NamedLockError::Lost) and [`ConnectionSwapped`](NamedLockError::ConnectionSwapped) mean that the lock
     /// was lost. [`TransactionLeftOpen`](NamedLockError::TransactionLeftOpen) means that the lock was held to the end,
     /// but the closure left a transaction open. That transaction was rolled back.
+    ///
+    /// [`Database`](NamedLockError::Database) means that the section ran inside a transaction that Galera has
+    /// [aborted](crate::docs::servers_and_proxies#aborted-transactions). Return that error from the transaction.
     pub error: Option<NamedLockError>,
 }
 
@@ -31,6 +34,9 @@ impl<T, E> Section<Result<T, E>> {
     ///
     /// The closure's error takes precedence over the lock's error. If there are both errors, the lock's error has
     /// already been logged. If there is neither, this returns the closure's value.
+    ///
+    /// The exception is an aborted transaction, which is returned even if the closure has failed. In that case, `run`
+    /// would return the closure's error and kill the session.
     ///
     /// ```no_run
     /// # use diesel::MysqlConnection;
@@ -46,13 +52,13 @@ impl<T, E> Section<Result<T, E>> {
     ///
     /// # Errors
     ///
-    /// Returns the closure's error if the closure failed, and otherwise the lock's [`error`](Self::error), if any.
+    /// Returns the closure's error or the lock's [`error`](Self::error), as described above.
     pub fn into_result(self) -> Result<T, E>
     where
         E: From<NamedLockError>,
     {
         match (self.value, self.error) {
-            (Ok(_), Some(error)) => Err(error.into()),
+            (Ok(_), Some(error)) | (_, Some(error @ NamedLockError::Database(_))) => Err(error.into()),
             (value, _) => value,
         }
     }

@@ -13,6 +13,7 @@ use crate::statement::holder::{HeldOn, ServerIncarnation};
 use crate::{
     driver::{
         Driver,
+        abort::is_abort,
         out_of_sync::OutOfSync,
         retry::{Failed, RetryOn, batch_with_retry, query_with_retry, retry},
     },
@@ -87,19 +88,24 @@ pub(crate) async fn describe_holder<D: Driver<C>, C>(
     name: &LockName,
 ) -> QueryResult<Option<SessionInfo>> {
     let Some(holder) = who_holds::<D, C>(conn, name).await?.holder else { return Ok(None) };
-    Ok(Some(describe_session::<D, C>(conn, holder).await))
+    describe_session::<D, C>(conn, holder).await.map(Some)
 }
 
 /// Describes a session with as much detail as this account may see. The result always has at least the session's id.
-pub(crate) async fn describe_session<D: Driver<C>, C>(conn: &mut C, session: ConnectionId) -> SessionInfo {
+///
+/// # Errors
+///
+/// Returns an error only if the server has aborted Diesel's transaction.
+pub(crate) async fn describe_session<D: Driver<C>, C>(conn: &mut C, session: ConnectionId) -> QueryResult<SessionInfo> {
     for list in [ProcessList::InformationSchema, ProcessList::PerformanceSchema] {
         match query_with_retry::<D, C, _>(conn, &DescribeSession::of(session, list)).await {
-            Ok(described) => return described,
+            Ok(described) => return Ok(described),
+            Err(error) if is_abort::<D, C>(conn, &error) => return Err(error),
             Err(error) if OutOfSync::is(&error) => break,
             Err(_) => {}
         }
     }
-    Process::default().into_session_info(session)
+    Ok(Process::default().into_session_info(session))
 }
 
 /// Checks, in one round trip, that the session still responds.

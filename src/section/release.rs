@@ -8,14 +8,19 @@ use diesel::{
 use log::warn;
 
 use super::{
-    idle_limit::restore_timeouts,
+    idle_limit::restore_deferring_abort,
     kill::{kill_holder, kill_own},
     log_line::TARGET,
     queries::{is_in_transaction, roll_back_raw_sql, who_am_i, who_holds},
     tracker::LockTracker,
 };
 use crate::{
-    driver::{Driver, out_of_sync::OutOfSync, retry::query_with_retry},
+    driver::{
+        Driver,
+        abort::{self, Sent},
+        out_of_sync::OutOfSync,
+        retry::{DeferAbort, query_with_retry, retry},
+    },
     error::NamedLockError,
     name::LockName,
     session::ConnectionId,
@@ -80,8 +85,15 @@ impl LockTracker {
         if self.killed || self.held == 0 || !may_be_open {
             return Ok(None);
         }
-        let rolled_back = match self.swapped_in_session::<D, C>(conn).await {
-            Ok(None) if matches!(depth, Ok(1..)) => self.roll_back_known::<D, C>(conn).await.map(|()| true),
+        let swapped = retry!(D, conn, DeferAbort(&mut self.abort), self.swapped_in_session::<D, C>(conn).await);
+        let rolled_back = match swapped {
+            Ok(None) if matches!(depth, Ok(1..)) => {
+                let rolled_back =
+                    retry!(D, conn, DeferAbort(&mut self.abort), self.roll_back_known::<D, C>(conn).await);
+                // An abort makes no difference to a transaction that was rolled back as a whole.
+                self.abort.take_if(|_| self.outer_depth == 0);
+                rolled_back.map(|()| true)
+            }
             Ok(None) => self.roll_back_unknown::<D, C>(conn).await,
             Ok(other) => return Ok(other),
             Err(source) => Err(source),
@@ -112,7 +124,11 @@ impl LockTracker {
             if depth <= self.outer_depth {
                 return Ok(());
             }
-            let Err(error) = D::roll_back_innermost(conn).await else { continue };
+            let mut rolled_back = D::roll_back_innermost(conn).await;
+            if self.outer_depth > 0 {
+                rolled_back = abort::pass_on::<D, C, _>(conn, rolled_back, Sent::AsText).await?;
+            }
+            let Err(error) = rolled_back else { continue };
             let depth_has_fallen = D::depth(conn).is_ok_and(|left| left < depth);
             if self.outer_depth > 0 {
                 // Diesel forgets a savepoint even if its rollback failed, so the outer section would commit what was
@@ -241,12 +257,10 @@ impl LockTracker {
 
     /// Checks that the session still holds a lock that was borrowed from an outer section. The lock is not released.
     async fn check_outer_lock<D: Driver<C>, C>(&mut self, conn: &mut C, index: usize) -> Result<(), NamedLockError> {
-        let found = match who_holds::<D, C>(conn, self.name(index)).await {
-            Ok(found) => found,
-            Err(source) => return Err(self.lost(index, Some(source))),
-        };
+        let found = retry!(D, conn, DeferAbort(&mut self.abort), who_holds::<D, C>(conn, self.name(index)).await);
+        let found = found.map_err(|source| self.lost(index, Some(source)))?;
         let is_this_session = found.own_session == self.session
-            || who_am_i::<D, C>(conn).await.is_ok_and(|session| session == self.session);
+            || retry!(D, conn, DeferAbort(&mut self.abort), who_am_i::<D, C>(conn).await) == Ok(self.session);
         if is_this_session {
             self.update_timeouts_session(found.own_session);
         }
@@ -292,7 +306,7 @@ impl LockTracker {
     /// Restores the timeouts that an idle limit has shortened.
     pub(crate) async fn restore_timeouts<D: Driver<C>, C>(&mut self, conn: &mut C) {
         if let Some(before) = self.timeouts.filter(|_| !self.killed) {
-            restore_timeouts::<D, C>(conn, before).await;
+            restore_deferring_abort::<D, C>(conn, before, &mut self.abort).await;
         }
         self.timeouts = None;
     }

@@ -23,6 +23,7 @@ use super::{
 use crate::{
     driver::{
         Driver,
+        abort::is_abort,
         retry::{Failed, query_with_retry},
     },
     error::NamedLockError,
@@ -227,6 +228,7 @@ impl LockTracker {
                 Ok(true)
             }
             Ok(None) => Ok(false),
+            Err(source) if is_abort::<D, C>(conn, &source) => Err(NamedLockError::Database(source)),
             Err(source) => {
                 // No lock is in doubt, but the query failed despite retries, so the connection can't be trusted.
                 self.kill::<D, C>(conn).await;

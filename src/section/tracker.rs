@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use diesel::result::QueryResult;
+use diesel::result::{Error, QueryResult};
 
 #[cfg(feature = "blocking")]
 use super::queries::held_on;
@@ -55,6 +55,9 @@ pub(crate) struct LockTracker {
     pub(super) killed: bool,
     /// Whether the release also rolls back a transaction that raw SQL has begun.
     pub(super) rolls_back_raw: bool,
+    /// The server's abort of the outer transaction, if a statement of the release or of the clean-up has received it.
+    /// The methods in `abort` report it.
+    pub(super) abort: Option<Error>,
     /// A flag that only a leader's tracker has. While the flag is true, the locks count as lost if the server is
     /// read-only.
     needs_writable: Option<Arc<AtomicBool>>,
@@ -75,6 +78,7 @@ impl LockTracker {
             idle_limit: None,
             killed: false,
             rolls_back_raw: false,
+            abort: None,
             needs_writable: None,
         }
     }
@@ -181,7 +185,7 @@ impl LockTracker {
         self.killed = true;
     }
 
-    pub(super) fn lost(&self, index: usize, source: Option<diesel::result::Error>) -> NamedLockError {
+    pub(super) fn lost(&self, index: usize, source: Option<Error>) -> NamedLockError {
         NamedLockError::Lost { name: self.name(index).clone(), connection_id: self.session, source, idle_limit: None }
     }
 }

@@ -324,6 +324,11 @@ pub(crate) const GET_DIAGNOSTICS: [&str; 2] = [
     "GET DIAGNOSTICS CONDITION 1 @diesel_named_lock_error = MYSQL_ERRNO",
 ];
 
+/// Like [`GET_DIAGNOSTICS`], but stores the last error's code. Galera appends its abort of a transaction to the errors
+/// and warnings of the previous statement.
+pub(crate) const GET_LAST_DIAGNOSTICS: [&str; 2] =
+    [GET_DIAGNOSTICS[0], "GET DIAGNOSTICS CONDITION @diesel_named_lock_errors @diesel_named_lock_error = MYSQL_ERRNO"];
+
 /// The value that replaces the error number if the session keeps no record of errors (`max_error_count = 0`).
 pub(crate) const NOT_RECORDED: i32 = 0;
 

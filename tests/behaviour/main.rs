@@ -1,6 +1,7 @@
 //! Tests the blocking API against a real server. Choose the server with `TEST_SERVER=mariadb` (the default) or
 //! `TEST_SERVER=mysql`, or set `DATABASE_URL` to use a running one.
 
+mod aborted_transactions;
 mod clean_sessions;
 mod clean_sessions_autocommit;
 mod clean_sessions_interrupted;

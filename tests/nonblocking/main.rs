@@ -1,6 +1,7 @@
 //! Tests sections on `diesel-async` connections against a real server. Select the server with `TEST_SERVER=mariadb`
 //! (the default) or `TEST_SERVER=mysql`.
 
+mod aborted_transactions;
 #[cfg(feature = "migrations")]
 mod character_sets;
 mod checkouts;

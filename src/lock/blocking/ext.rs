@@ -170,6 +170,10 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     /// If all attempts fail, [`Watch::is_lost`] returns `true` from then on, and the connection is marked as broken, so
     /// that a pool closes it. After `compute` has returned, the crate kills the session, and the section fails.
     ///
+    /// A ping is not retried if it finds that Galera has [aborted Diesel's open
+    /// transaction](crate::docs::servers_and_proxies#aborted-transactions). That has the same effect as the failure of
+    /// all attempts.
+    ///
     /// Choose an interval well below the shortest time that the session may be idle. A third of that time leaves room
     /// for a late ping. This method does not validate the interval, so if the interval is too long, the server closes
     /// the session.
@@ -244,6 +248,9 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     ///
     /// If the name is not valid, returns [`NamedLockError::InvalidName`] before any I/O. Returns
     /// [`NamedLockError::Database`] if the server does not respond, in which case the lock is probably lost.
+    ///
+    /// Also returns `Database` if Galera has [aborted the open
+    /// transaction](crate::docs::servers_and_proxies#aborted-transactions). That does not release the lock.
     fn still_holds(
         &mut self,
         name: impl TryInto<LockName, Error: Into<NamedLockError>>,

@@ -89,7 +89,8 @@ impl NamedLock {
     ///
     /// Returns a [`GuardError`] if the lock was not acquired. The error contains the connection and a
     /// [`NamedLockError`], which can be any variant for which [`work_ran`](NamedLockError::work_ran) returns `false`.
-    /// After a failure, none of the locks that this call acquired is still held.
+    /// A [re-entrant](Self::reentrant) lock inside a transaction can also fail with `Database`. After a failure, none
+    /// of the locks that this call acquired is still held.
     pub fn acquire<C: AnyConnection>(&self, conn: C) -> Result<NamedLockGuard<C>, GuardError<C>> {
         self.acquire_without_holder_query(conn).map_err(|GuardError { mut conn, error }| {
             let error = section::with_holder(error, &mut conn);
@@ -126,6 +127,8 @@ impl<C: AnyConnection> NamedLockGuard<C> {
     ///   held until the release. The session has been killed, or no longer holds any of the guard's locks.
     /// * [`TransactionLeftOpen`](NamedLockError::TransactionLeftOpen) if a transaction was still open. The transaction
     ///   has been rolled back, and the lock was held until the release.
+    /// * [`Database`](NamedLockError::Database) if a re-entrant guard was acquired inside a transaction, and Galera has
+    ///   [aborted that transaction](crate::docs::servers_and_proxies#aborted-transactions).
     pub fn release(mut self) -> Result<C, GuardError<C>> {
         let (Owned(conn), section) = self.active.take().expect(NOT_RELEASED).finish(());
         match section.error {
@@ -162,6 +165,9 @@ impl<C: AnyConnection> NamedLockGuard<C> {
     /// # Errors
     ///
     /// Returns [`NamedLockError::Database`] if the server does not respond, in which case the lock is probably lost.
+    ///
+    /// Also returns `Database` if Galera has [aborted the open
+    /// transaction](crate::docs::servers_and_proxies#aborted-transactions). That does not release the lock.
     pub fn still_holds(&mut self) -> Result<bool, NamedLockError> {
         self.active_mut().still_holds()
     }
@@ -269,7 +275,7 @@ impl<C: AnyConnection> Drop for NamedLockGuard<C> {
         // During a panic, just drop `active`. Its scope guard then releases the lock in a way that can't panic a second
         // time.
         if !thread::panicking() {
-            let _ = active.finish(());
+            active.finish_on_drop();
         }
     }
 }

@@ -47,6 +47,8 @@ pub(crate) struct ActiveSection<P: BlockingAccess> {
     granted: Instant,
     /// Whether the user's closure returned `Err`. `clear_cache_if_failed` reads and resets this flag.
     returned_error: bool,
+    /// Whether the caller will receive an error that occurs at the end of the section.
+    is_error_returned: bool,
 }
 
 /// A value that owns or borrows a blocking connection, and gives a section access to it.
@@ -76,16 +78,23 @@ pub(crate) fn begin<P: BlockingAccess>(
     let (conn, tracker) = &mut *guarded;
     if let Err(error) = ready(tracker.acquire::<Blocking, _>(conn.connection(), &request)) {
         restore_timeouts(conn.connection(), tracker);
+        let error = tracker.abort_or(error);
         return Err((ScopeGuard::into_inner(guarded).0, error));
     }
     let waited = request.deadline.elapsed();
     log_line::acquired(tracker, waited);
-    Ok(ActiveSection { guarded, waited, granted: Instant::now(), returned_error: false })
+    Ok(ActiveSection { guarded, waited, granted: Instant::now(), returned_error: false, is_error_returned: true })
 }
 
 /// Starts a section with locks that the session already holds.
 pub(crate) fn resume<P: BlockingAccess>(conn: P, tracker: LockTracker, waited: Duration) -> ActiveSection<P> {
-    ActiveSection { guarded: guard(conn, tracker), waited, granted: Instant::now(), returned_error: false }
+    ActiveSection {
+        guarded: guard(conn, tracker),
+        waited,
+        granted: Instant::now(),
+        returned_error: false,
+        is_error_returned: true,
+    }
 }
 
 fn guard<P: BlockingAccess>(conn: P, tracker: LockTracker) -> Guarded<P> {
@@ -108,7 +117,14 @@ impl<P: BlockingAccess> ActiveSection<P> {
     ) -> Section<Result<T, E>> {
         let result = work(self.outer());
         self.note_result(&result);
+        self.is_error_returned = result.is_ok();
         self.finish(result).1
+    }
+
+    /// Releases the locks like `finish`, on behalf of a destructor, which can't return an error.
+    pub(crate) fn finish_on_drop(mut self) {
+        self.is_error_returned = false;
+        let _ = self.finish(());
     }
 
     /// Runs `work` in a transaction, on behalf of a guard. If a statement has failed, clears the statement cache both
@@ -223,11 +239,12 @@ impl<P: BlockingAccess> ActiveSection<P> {
 
     /// Releases the locks like `finish`, but leaves it to the caller to log the end of the section.
     pub(crate) fn finish_quietly<T>(mut self, value: T) -> (P, LockTracker, Section<T>) {
-        let (waited, granted) = (self.waited, self.granted);
+        let (waited, granted, is_error_returned) = (self.waited, self.granted, self.is_error_returned);
         let (conn, tracker) = &mut *self.guarded;
-        let error = ready(tracker.release::<Blocking, _>(conn.connection())).err();
+        let mut error = ready(tracker.release::<Blocking, _>(conn.connection())).err();
         let held = granted.elapsed();
         restore_timeouts(conn.connection(), tracker);
+        report_abort(conn.connection(), tracker, &mut error, is_error_returned);
         self.clear_cache_if_failed();
         let (conn, tracker) = self.disarm();
         (conn, tracker, Section { value, waited, held, error })
@@ -293,6 +310,7 @@ fn release_unwinding<C: AnyConnection>(conn: &mut C, mut tracker: LockTracker) -
     match catch_unwind(AssertUnwindSafe(release)) {
         Ok(was_held) => {
             restore_timeouts(conn, &mut tracker);
+            report_abort(conn, &mut tracker, &mut None, false);
             was_held
         }
         Err(_) => {
@@ -312,6 +330,15 @@ fn restore_timeouts<C: AnyConnection>(conn: &mut C, tracker: &mut LockTracker) {
     if tracker.has_shortened_timeouts() {
         clean_up(conn, |conn| ready(tracker.restore_timeouts::<Blocking, C>(conn)));
     }
+}
+
+fn report_abort<C: AnyConnection>(
+    conn: &mut C,
+    tracker: &mut LockTracker,
+    error: &mut Option<NamedLockError>,
+    is_error_returned: bool,
+) {
+    clean_up(conn, |conn| ready(tracker.report_abort::<Blocking, C>(conn, error, is_error_returned)));
 }
 
 /// Runs a clean-up step, and kills the session if the application's `Instrumentation` hook panics during the step. The

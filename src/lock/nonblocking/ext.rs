@@ -138,7 +138,8 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     ///
     /// The session is pinged immediately and then every `interval`. Each ping takes one round trip. An interval below
     /// one millisecond is treated as one millisecond. If the session does not respond, [`Watch::is_lost`] returns
-    /// `true` from then on, and the section fails.
+    /// `true` from then on, and the section fails. The same happens if a ping finds that Galera has [aborted Diesel's
+    /// open transaction](crate::docs::servers_and_proxies#aborted-transactions). The crate then kills the session.
     ///
     /// `compute` must be async, because pings can be sent only while it awaits. Move any long computation that does not
     /// await into `spawn_blocking`.
@@ -197,6 +198,9 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     ///
     /// If the name is not valid, returns [`NamedLockError::InvalidName`] before any I/O. Returns
     /// [`NamedLockError::Database`] if the server does not respond, in which case the lock is probably lost.
+    ///
+    /// Also returns `Database` if Galera has [aborted the open
+    /// transaction](crate::docs::servers_and_proxies#aborted-transactions). That does not release the lock.
     fn still_holds(
         &mut self,
         name: impl TryInto<LockName, Error: Into<NamedLockError>>,

@@ -80,7 +80,8 @@ impl NamedLock {
     ///
     /// Returns a [`GuardError`] if the lock was not acquired. The error contains the connection and a
     /// [`NamedLockError`], which can be any variant for which [`work_ran`](NamedLockError::work_ran) returns `false`.
-    /// After a failure, none of the locks that this call acquired is still held.
+    /// A [re-entrant](Self::reentrant) lock inside a transaction can also fail with `Database`. After a failure, none
+    /// of the locks that this call acquired is still held.
     pub fn acquire<C: AnyOwnedConnection>(
         &self,
         conn: C,
@@ -114,6 +115,8 @@ impl<C: AnyOwnedConnection> NamedLockGuard<C> {
     ///   held until the release. The session has been killed, or no longer holds any of the guard's locks.
     /// * [`TransactionLeftOpen`](NamedLockError::TransactionLeftOpen) if a transaction was still open. The transaction
     ///   has been rolled back, and the lock was held until the release.
+    /// * [`Database`](NamedLockError::Database) if a re-entrant guard was acquired inside a transaction, and Galera has
+    ///   [aborted that transaction](crate::docs::servers_and_proxies#aborted-transactions).
     pub async fn release(self) -> Result<C, GuardError<C>> {
         let Finished { conn: Owned(conn), section, .. } = self.0.finish(()).await;
         match section.error {
@@ -153,6 +156,9 @@ impl<C: AnyOwnedConnection> NamedLockGuard<C> {
     /// # Errors
     ///
     /// Returns [`NamedLockError::Database`] if the server does not respond, in which case the lock is probably lost.
+    ///
+    /// Also returns `Database` if Galera has [aborted the open
+    /// transaction](crate::docs::servers_and_proxies#aborted-transactions). That does not release the lock.
     pub fn still_holds(&mut self) -> impl Future<Output = Result<bool, NamedLockError>> + Send {
         self.0.still_holds()
     }

@@ -41,7 +41,9 @@ use crate::{
 /// connection until you get the original guard back with [`into_guard`](Self::into_guard).
 ///
 /// Each ping takes one round trip, and checks whether the session still holds its locks. A ping that `KILL QUERY`
-/// interrupts is retried.
+/// interrupts is retried. If a ping finds that Galera has [aborted Diesel's open
+/// transaction](crate::docs::servers_and_proxies#aborted-transactions), the lock counts as lost, and the crate kills
+/// the session.
 ///
 /// # When the lock is lost
 ///

@@ -30,6 +30,8 @@ pub(crate) struct ActiveSection<P: AsyncAccess> {
     armed: CloseOnDrop<P>,
     waited: Duration,
     granted: Instant,
+    /// Whether the caller will receive an error that occurs at the end of the section.
+    is_error_returned: bool,
 }
 
 /// The connection and the outcome of a section that has ended.
@@ -66,11 +68,12 @@ pub(crate) async fn begin_on<P: AsyncAccess>(
     let (conn, tracker) = armed.parts();
     if let Err(error) = tracker.acquire::<Nonblocking, _>(conn, &request).await {
         tracker.restore_timeouts::<Nonblocking, _>(conn).await;
+        let error = tracker.abort_or(error);
         return Err(AcquireFailure { armed, error });
     }
     let waited = request.deadline.elapsed();
     log_line::acquired(tracker, waited);
-    Ok(ActiveSection { armed, waited, granted: Instant::now() })
+    Ok(ActiveSection::resume(armed, waited))
 }
 
 impl<P: AsyncAccess> AcquireFailure<P> {
@@ -95,12 +98,15 @@ impl<P: AsyncAccess> AcquireFailure<P> {
 
 impl<P: AsyncAccess> ActiveSection<P> {
     /// Runs `work` and then releases the locks. If `work` panics, the panic is resumed after the release.
-    pub(crate) async fn run<T, F>(mut self, work: F) -> Section<T>
+    ///
+    /// Given the value of `work`, `is_error_returned` tells whether the caller will receive the section's error.
+    pub(crate) async fn run<T, F>(mut self, work: F, is_error_returned: fn(&T) -> bool) -> Section<T>
     where
         T: Send,
         for<'r> F: AsyncFnOnce(&'r mut P::Outer) -> T + AsyncWork<&'r mut P::Outer, T, Future: Send> + Send,
     {
         let outcome = self.idle_scope().run(pin!(catch_panic(async { work(self.outer()).await }))).await;
+        self.is_error_returned = outcome.as_ref().is_ok_and(is_error_returned);
         match outcome {
             Ok(value) => self.finish(value).await.section,
             Err(panic) => {
@@ -188,16 +194,17 @@ impl<P: AsyncAccess> ActiveSection<P> {
 
     /// Starts a section with locks that the session already holds.
     pub(crate) fn resume(armed: CloseOnDrop<P>, waited: Duration) -> Self {
-        Self { armed, waited, granted: Instant::now() }
+        Self { armed, waited, granted: Instant::now(), is_error_returned: true }
     }
 
     /// Releases the locks, restores the session's timeouts, and logs the end of the section.
     pub(crate) async fn finish<T>(mut self, value: T) -> Finished<P, T> {
         let (waited, granted, scope) = (self.waited, self.granted, self.idle_scope());
         let (conn, tracker) = self.armed.parts();
-        let error = scope.run(pin!(tracker.release::<Nonblocking, _>(conn))).await.err();
+        let mut error = scope.run(pin!(tracker.release::<Nonblocking, _>(conn))).await.err();
         let held = granted.elapsed();
         tracker.restore_timeouts::<Nonblocking, _>(conn).await;
+        tracker.report_abort::<Nonblocking, _>(conn, &mut error, self.is_error_returned).await;
         log_line::ended(tracker, waited, held, error.as_ref());
         let was_killed = tracker.was_killed();
         Finished { conn: self.armed.disarm(), section: Section { value, waited, held, error }, was_killed }

@@ -8,8 +8,11 @@ use diesel::{
     sql_types::{BigInt, Bool, Nullable, Text, Unsigned},
 };
 
-use super::{Privilege, Version, query_privileged, query_rows, version};
-use crate::{driver::Driver, operator::error::OperatorError};
+use super::{Privilege, Version, query_optional, query_privileged, query_rows, version};
+use crate::{
+    driver::{Driver, abort::is_abort},
+    operator::error::OperatorError,
+};
 
 /// The values of server variables, keyed by their names in upper case. A variable that the server doesn't have is
 /// absent.
@@ -63,7 +66,8 @@ pub(crate) struct GroupMember {
 }
 
 /// Queries all facts about the server. If the replication sources or the group members can't be queried, the error is
-/// stored in the corresponding field of [`Facts`], and the function still succeeds.
+/// stored in the corresponding field of [`Facts`], and the function still succeeds. An abort of Diesel's transaction is
+/// always returned.
 pub(crate) async fn gather<D: Driver<C>, C>(conn: &mut C) -> QueryResult<Facts> {
     let version = version::<D, C>(conn).await?;
     let variables = variables::<D, C>(conn, VARIABLES).await?;
@@ -73,14 +77,16 @@ pub(crate) async fn gather<D: Driver<C>, C>(conn: &mut C) -> QueryResult<Facts> 
         false => Variables::new(),
     };
     let replication_sources = replication_sources::<D, C>(conn, &version, &variables).await;
+    let replication_sources = unless_aborted::<D, C, _>(conn, replication_sources)?;
     let members = match variables.get("GROUP_REPLICATION_GROUP_NAME") {
         Some(group) if !group.is_empty() => members::<D, C>(conn, &version, &variables).await,
         _ => Ok(Vec::new()),
     };
+    let members = unless_aborted::<D, C, _>(conn, members)?;
     let connection_ids = connection_ids::<D, C>(conn).await?;
-    let servers = servers::<D, C>(conn, &variables).await;
-    let via_router = via_router::<D, C>(conn).await;
-    let outdated_tables = outdated_tables::<D, C>(conn).await;
+    let servers = servers::<D, C>(conn, &variables).await?;
+    let via_router = via_router::<D, C>(conn).await?;
+    let outdated_tables = outdated_tables::<D, C>(conn).await?;
     let version = version.into_string();
     Ok(Facts {
         version,
@@ -94,6 +100,17 @@ pub(crate) async fn gather<D: Driver<C>, C>(conn: &mut C) -> QueryResult<Facts> 
         via_router,
         outdated_tables,
     })
+}
+
+/// Returns the outer error if `fact` has failed because the server aborted Diesel's transaction.
+fn unless_aborted<D: Driver<C>, C, T>(
+    conn: &mut C,
+    fact: Result<T, OperatorError>,
+) -> QueryResult<Result<T, OperatorError>> {
+    match fact {
+        Err(OperatorError::Database(error)) if is_abort::<D, C>(conn, &error) => Err(error),
+        fact => Ok(fact),
+    }
 }
 
 const VARIABLES: &str = "
@@ -205,7 +222,7 @@ async fn connection_ids<D: Driver<C>, C>(conn: &mut C) -> QueryResult<Vec<u64>> 
 /// Returns the identity of the server that responds to each of three kinds of statement. `from_show` holds the result
 /// of the first kind, `SHOW VARIABLES`. A query that fails is skipped, because a product that only resembles MySQL may
 /// not support it.
-async fn servers<D: Driver<C>, C>(conn: &mut C, from_show: &Variables) -> Vec<String> {
+async fn servers<D: Driver<C>, C>(conn: &mut C, from_show: &Variables) -> QueryResult<Vec<String>> {
     let from_show: Option<Vec<_>> =
         ["HOSTNAME", "PORT", "SERVER_ID"].iter().map(|name| from_show.get(*name).cloned()).collect();
     let mut servers = Vec::from_iter(from_show.map(|parts| parts.join(":")));
@@ -215,9 +232,10 @@ async fn servers<D: Driver<C>, C>(conn: &mut C, from_show: &Variables) -> Vec<St
         let query = format!(
             "SELECT {lock_function}, 'server' AS Variable_name, CONCAT_WS(':', @@hostname, @@port, @@server_id) AS Value"
         );
-        servers.extend(variables::<D, C>(conn, &query).await.unwrap_or_default().into_values());
+        let found = query_optional::<D, C, Variable>(conn, &query).await?.unwrap_or_default();
+        servers.extend(found.into_iter().map(|server| server.value));
     }
-    servers
+    Ok(servers)
 }
 
 #[derive(QueryableByName)]
@@ -228,16 +246,16 @@ struct Count {
 
 /// Returns whether the session was opened by MySQL Router, according to its connection attributes. Returns `false` if
 /// the server doesn't record the attributes, or if the account may not read them.
-async fn via_router<D: Driver<C>, C>(conn: &mut C) -> bool {
+async fn via_router<D: Driver<C>, C>(conn: &mut C) -> QueryResult<bool> {
     const QUERY: &str = "
         SELECT COUNT(*) AS count FROM performance_schema.session_account_connect_attrs
         WHERE PROCESSLIST_ID = CONNECTION_ID() AND ATTR_NAME = '_client_ip'";
-    query_rows::<D, C, Count>(conn, QUERY).await.is_ok_and(|found| found.iter().any(|found| found.count > 0))
+    Ok(query_optional::<D, C, Count>(conn, QUERY).await?.iter().flatten().any(|found| found.count > 0))
 }
 
 /// Returns this crate's tables whose format is old or unknown. The format is tested in the same way as in the
 /// migrations. Omits a table if it doesn't exist, or if the account has no privilege on it.
-async fn outdated_tables<D: Driver<C>, C>(conn: &mut C) -> Vec<OutdatedTable> {
+async fn outdated_tables<D: Driver<C>, C>(conn: &mut C) -> QueryResult<Vec<OutdatedTable>> {
     let mut outdated = Vec::new();
     for (table, column) in [("named_lock_fences", "checks"), ("named_lock_ledger", "tracked_run")] {
         let is_table = format!("TABLE_SCHEMA = DATABASE() AND TABLE_NAME = '{table}'");
@@ -247,7 +265,7 @@ async fn outdated_tables<D: Driver<C>, C>(conn: &mut C) -> Vec<OutdatedTable> {
              WHERE {is_table} AND IF(({count}) > 0, ({count} AND COLUMN_NAME = '{column}') = 0, TABLE_COMMENT NOT LIKE '%with {column}%')
              LIMIT 1"
         );
-        outdated.extend(query_rows::<D, C, OutdatedTable>(conn, &query).await.unwrap_or_default());
+        outdated.extend(query_optional::<D, C, OutdatedTable>(conn, &query).await?.unwrap_or_default());
     }
-    outdated
+    Ok(outdated)
 }

@@ -18,6 +18,7 @@ use super::error::OperatorError;
 use crate::{
     driver::{
         Driver,
+        abort::is_abort,
         retry::{Failed, RetryOn, error_number, retry},
     },
     statement::backend::FromRow,
@@ -33,6 +34,19 @@ where
     R: FromRow<Untyped>,
 {
     retry!(D, conn, RetryOn::UnknownError, D::rows(conn, sql_query(query)).await)
+}
+
+/// Sends a query that the caller can do without. Returns `None` if the query fails, unless the server has aborted
+/// Diesel's transaction.
+pub(crate) async fn query_optional<D, C, R>(conn: &mut C, query: &str) -> QueryResult<Option<Vec<R>>>
+where
+    D: Driver<C>,
+    R: FromRow<Untyped>,
+{
+    match query_rows::<D, C, R>(conn, query).await {
+        Err(Failed { error, .. }) if is_abort::<D, C>(conn, &error) => Err(error),
+        rows => Ok(rows.ok()),
+    }
 }
 
 /// Sends a query that needs `privilege`. Returns [`OperatorError::Denied`] if the account lacks the privilege.
@@ -66,7 +80,8 @@ pub(crate) enum Privilege {
 /// because it reads the session's last error number.
 pub(crate) async fn explain<D: Driver<C>, C>(conn: &mut C, privilege: Privilege, error: Error) -> OperatorError {
     let number = error_number::<D, C>(conn, &error).await;
-    explain_failed::<D, C>(conn, privilege, Failed { number, error }).await
+    let failed = Failed::new::<D, C>(conn, number, error);
+    explain_failed::<D, C>(conn, privilege, failed).await
 }
 
 /// Converts the error of a failed statement into an [`OperatorError`]. Unlike [`explain`], this function takes an error
@@ -79,9 +94,12 @@ pub(crate) async fn explain_failed<D: Driver<C>, C>(
     // These errors mean that a privilege is missing: access to a table was denied (1142), the session to kill belongs
     // to another account (1095), or the statement needs a specific privilege (1227).
     let Some(1142 | 1095 | 1227) = number else { return error.into() };
-    let response =
-        query_rows::<D, C, Account>(conn, "SELECT VERSION() AS version, CURRENT_USER() AS account LIMIT 1").await;
-    let Some(account) = response.ok().and_then(|mut rows| rows.pop()) else { return error.into() };
+    let query = "SELECT VERSION() AS version, CURRENT_USER() AS account LIMIT 1";
+    let account = match query_optional::<D, C, Account>(conn, query).await {
+        Ok(rows) => rows.and_then(|mut rows| rows.pop()),
+        Err(abort) => return abort.into(),
+    };
+    let Some(account) = account else { return error.into() };
     let (what, privilege_sql) = privilege.action_and_grant(&account.version);
     OperatorError::Denied { what, grant: format!("GRANT {privilege_sql} TO {}", account.quoted()), source: error }
 }

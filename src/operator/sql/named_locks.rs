@@ -6,7 +6,7 @@ use diesel::{
     sql_types::{BigInt, Bool, Nullable, Text, Unsigned},
 };
 
-use super::{Privilege, query_privileged, query_rows, version};
+use super::{Privilege, query_optional, query_privileged, query_rows, version};
 use crate::{
     driver::{
         Driver,
@@ -44,8 +44,8 @@ pub(crate) async fn lock_rows<D: Driver<C>, C>(conn: &mut C) -> Result<Vec<LockR
     // fall back to the Performance Schema alone.
     if version.into_string().starts_with("8.0") {
         let join = "LEFT JOIN information_schema.PROCESSLIST p ON p.ID = t.PROCESSLIST_ID";
-        if let Ok(lock_rows) =
-            query_rows::<D, C, _>(conn, &mysql_query("COALESCE(t.PROCESSLIST_INFO, p.INFO)", join)).await
+        if let Some(lock_rows) =
+            query_optional::<D, C, _>(conn, &mysql_query("COALESCE(t.PROCESSLIST_INFO, p.INFO)", join)).await?
         {
             return Ok(lock_rows);
         }

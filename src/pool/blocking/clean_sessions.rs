@@ -129,8 +129,8 @@ where
 
     fn connect(&self) -> Result<Self::Connection, Self::Error> {
         let mut conn = self.manager.connect()?;
-        // On MySQL, the cleanup sends a prepared `SET`.
-        proxysql::keep_batches_working(&mut conn);
+        // On MySQL, the cleanup sends a prepared `SET`. A new connection has no transaction that could be aborted.
+        let _ = proxysql::keep_batches_working(&mut conn);
         Ok(conn)
     }
 

@@ -126,6 +126,9 @@ where
     /// # Errors
     ///
     /// Returns [`NamedLockError::Database`] if the server does not respond. In that case, the lock is probably lost.
+    ///
+    /// Also returns `Database` if Galera has [aborted the open
+    /// transaction](crate::docs::servers_and_proxies#aborted-transactions). That does not release the lock.
     pub fn still_holds(&mut self) -> Result<bool, NamedLockError> {
         self.pooled_mut().active.still_holds()
     }

@@ -443,7 +443,7 @@ where
     E: From<diesel::result::Error>,
 {
     fn on_acquire(&self, conn: &mut C) -> Result<(), E> {
-        proxysql::keep_batches_working(conn);
+        proxysql::keep_batches_working(conn)?;
         Ok(ready(limit_idle_time::<Blocking, C>(conn, *self, &mut None))?)
     }
 }

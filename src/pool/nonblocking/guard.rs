@@ -99,6 +99,9 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledGuard<P, DB> {
     /// # Errors
     ///
     /// Returns [`NamedLockError::Database`] if the server does not respond. In that case, the lock is probably lost.
+    ///
+    /// Also returns `Database` if Galera has [aborted the open
+    /// transaction](crate::docs::servers_and_proxies#aborted-transactions). That does not release the lock.
     pub async fn still_holds(&mut self) -> Result<bool, NamedLockError> {
         self.pooled.active.still_holds().await
     }

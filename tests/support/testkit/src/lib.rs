@@ -1,5 +1,6 @@
 //! Helpers that the test programs share. Most tests need only [`common`].
 
+pub mod aborts;
 pub mod backend;
 pub mod challenges;
 pub mod child;
