@@ -1,6 +1,7 @@
 //! Tracks which locks a session holds for a section, and therefore must release.
 
 use std::{
+    panic::AssertUnwindSafe,
     sync::{Arc, atomic::AtomicBool},
     time::Duration,
 };
@@ -56,8 +57,9 @@ pub(crate) struct LockTracker {
     /// Whether the release also rolls back a transaction that raw SQL has begun.
     pub(super) rolls_back_raw: bool,
     /// The server's abort of the outer transaction, if a statement of the release or of the clean-up has received it.
-    /// The methods in `abort` report it.
-    pub(super) abort: Option<Error>,
+    /// The methods in `abort` report it. Diesel's error is not `UnwindSafe`, and without the wrapper, the public guards
+    /// would not be either.
+    pub(super) abort: AssertUnwindSafe<Option<Error>>,
     /// A flag that only a leader's tracker has. While the flag is true, the locks count as lost if the server is
     /// read-only.
     needs_writable: Option<Arc<AtomicBool>>,
@@ -78,7 +80,7 @@ impl LockTracker {
             idle_limit: None,
             killed: false,
             rolls_back_raw: false,
-            abort: None,
+            abort: AssertUnwindSafe(None),
             needs_writable: None,
         }
     }
