@@ -12,7 +12,7 @@ use diesel::result::{DatabaseErrorKind, Error, QueryResult};
 use log::warn;
 
 use super::{Driver, TARGET, kill::kill_own, out_of_sync::OutOfSync, retry::DEADLOCK};
-use crate::statement::session::{ErrorNumber, GET_LAST_DIAGNOSTICS};
+use crate::statement::session::{GET_LAST_DIAGNOSTICS, LastErrorNumber};
 
 /// How a statement was sent. The blocking `batch_execute`, which sends text, reports every error as `Unknown`.
 #[derive(Clone, Copy, PartialEq)]
@@ -70,7 +70,7 @@ pub(super) async fn read_recorded_deadlock<D: Driver<C>, C>(conn: &mut C) -> boo
         if D::batch(conn, count).await.is_err() || D::batch(conn, last).await.is_err() {
             continue;
         }
-        match D::query(conn, &ErrorNumber).await {
+        match D::query(conn, &LastErrorNumber).await {
             Ok(number) => return number == Some(DEADLOCK),
             Err(error) if is_serialization_failure(&error) => return true,
             Err(error) if OutOfSync::is(&error) => break,

@@ -324,11 +324,6 @@ pub(crate) const GET_DIAGNOSTICS: [&str; 2] = [
     "GET DIAGNOSTICS CONDITION 1 @diesel_named_lock_error = MYSQL_ERRNO",
 ];
 
-/// Like [`GET_DIAGNOSTICS`], but stores the last error's code. Galera appends its abort of a transaction to the errors
-/// and warnings of the previous statement.
-pub(crate) const GET_LAST_DIAGNOSTICS: [&str; 2] =
-    [GET_DIAGNOSTICS[0], "GET DIAGNOSTICS CONDITION @diesel_named_lock_errors @diesel_named_lock_error = MYSQL_ERRNO"];
-
 /// The value that replaces the error number if the session keeps no record of errors (`max_error_count = 0`).
 pub(crate) const NOT_RECORDED: i32 = 0;
 
@@ -351,6 +346,41 @@ impl Query for ErrorNumber {
 cached!(ErrorNumber => ErrorNumber);
 
 impl Statement for ErrorNumber {
+    type Row = (Option<i32>,);
+    type Response = Option<i32>;
+
+    fn read(&self, (number,): Self::Row) -> Option<i32> {
+        number
+    }
+}
+
+/// Like [`GET_DIAGNOSTICS`], but stores the last error's code, because Galera appends its abort of a transaction to the
+/// errors and warnings of the previous statement.
+///
+/// These statements use other variables, because they may run between two attempts to send [`ErrorNumber`].
+pub(crate) const GET_LAST_DIAGNOSTICS: [&str; 2] = [
+    "GET DIAGNOSTICS @diesel_named_lock_last = NUMBER",
+    "GET DIAGNOSTICS CONDITION @diesel_named_lock_last @diesel_named_lock_last_error = MYSQL_ERRNO",
+];
+
+/// Reads the error number that [`GET_LAST_DIAGNOSTICS`] stored, or NULL if the server had recorded no error.
+pub(crate) struct LastErrorNumber;
+
+impl<DB: NamedLockBackend> QueryFragment<DB> for LastErrorNumber {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
+        out.push_sql("CAST(IF(@diesel_named_lock_last > 0 AND @@max_error_count > 0, ");
+        out.push_sql("@diesel_named_lock_last_error, NULL) AS SIGNED)");
+        Ok(())
+    }
+}
+
+impl Query for LastErrorNumber {
+    type SqlType = (Nullable<Integer>,);
+}
+
+cached!(LastErrorNumber => LastErrorNumber);
+
+impl Statement for LastErrorNumber {
     type Row = (Option<i32>,);
     type Response = Option<i32>;
 

@@ -3,14 +3,15 @@
 
 use std::time::Duration;
 
-use diesel_async::SimpleAsyncConnection;
+use diesel_async::{AsyncConnection, SimpleAsyncConnection};
 use diesel_named_lock::{
     NamedLockError,
-    nonblocking::{NamedLock, NamedLockExt},
+    nonblocking::{NamedLock, NamedLockExt, job::SingletonJob},
 };
 use testkit::{
     backend::AsyncDbConnection,
     common::{self, AMPLE_TIME, assert_free, assert_free_soon, hold_elsewhere, holder, is_alive, server, unique_name},
+    hooks::before_statement,
     interrupting::{ATTEMPTS, InterruptingProxy},
     nonblocking::{begin, connect, id, number, polling::connect_to, table, until},
 };
@@ -313,4 +314,18 @@ async fn sections_work_with_an_sql_select_limit_of_zero() {
     }
     assert_eq!(holder(&name), None);
     assert!(is_alive(own));
+}
+
+/// After each failure inside a transaction, the crate reads the server's record of errors to look for an abort. That
+/// must not overwrite the number of the first error, on which the retry depends. On MariaDB, an interrupted statement
+/// sometimes also records error 1064.
+#[tokio::test]
+async fn a_query_in_a_transaction_is_retried_although_the_query_for_its_error_number_fails() {
+    let (Interrupted { proxy, name, .. }, mut conn) = Interrupted::new(1).await;
+    begin(&mut conn).await.unwrap();
+    proxy.interrupt(1, "DATABASE()");
+    conn.set_instrumentation(before_statement(1, "@@max_error_count", move || {
+        proxy.fail_with(1064, "@@max_error_count");
+    }));
+    SingletonJob::new(name).unwrap().per_database().lock_name_on(&mut conn).await.unwrap();
 }

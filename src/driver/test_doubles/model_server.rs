@@ -130,6 +130,8 @@ impl<const CHECKS_INNODB: bool> Scripted for crate::statement::session::IsReadOn
 
 impl Scripted for crate::statement::session::ReadAutocommit {}
 
+impl Scripted for crate::statement::session::LastErrorNumber {}
+
 impl Scripted for crate::statement::holder::HeldOn<'_> {}
 
 const RELEASE: [release::Response; 4] = [
