@@ -162,8 +162,14 @@ impl NamedLock {
             AsyncFnOnce(&'r mut C) -> Result<T, E> + AsyncWork<&'r mut C, Result<T, E>, Future: Send> + Send + 'a,
         'a: 'c,
     {
-        let section = self.run_section(conn, work, Result::is_ok);
-        async move { section.await?.into_result() }
+        let lock = self.clone();
+        async move {
+            let (names, request) = lock.into_request()?;
+            match section::begin(conn, names, request).await {
+                Ok(active) => active.run(work, Result::is_ok).await.into_result(),
+                Err(failure) => Err(failure.with_holder().await.into_parts().1.into()),
+            }
+        }
     }
 
     /// Runs a section on a connection that is wrapped in your own type. This method works like [`run`](Self::run), but
@@ -293,27 +299,11 @@ impl NamedLock {
         for<'r> F: AsyncFnOnce(&'r mut C) -> T + AsyncWork<&'r mut C, T, Future: Send> + Send + 'a,
         'a: 'c,
     {
-        self.run_section(conn, work, |_| true)
-    }
-
-    /// Implements `section` and `run`. `is_error_returned` is passed on to `ActiveSection::run`.
-    fn run_section<'a, 'c, C, T, F>(
-        &self,
-        conn: &'c mut C,
-        work: F,
-        is_error_returned: fn(&T) -> bool,
-    ) -> impl Future<Output = Result<Section<T>, NamedLockError>> + Send + use<'a, 'c, C, T, F>
-    where
-        C: AnyConnection,
-        T: Send + 'a,
-        for<'r> F: AsyncFnOnce(&'r mut C) -> T + AsyncWork<&'r mut C, T, Future: Send> + Send + 'a,
-        'a: 'c,
-    {
         let lock = self.clone();
         async move {
             let (names, request) = lock.into_request()?;
             match section::begin(conn, names, request).await {
-                Ok(active) => Ok(active.run(work, is_error_returned).await),
+                Ok(active) => Ok(active.run(work, |_| true).await),
                 Err(failure) => Err(failure.with_holder().await.into_parts().1),
             }
         }
