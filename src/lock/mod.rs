@@ -232,9 +232,10 @@ impl NamedLock {
     /// section's locks. The section neither commits nor rolls back that transaction. If you start the section with
     /// [`run_transaction`](Self::run_transaction), the closure runs inside a savepoint.
     ///
-    /// If Galera has [aborted that transaction](crate::docs::servers_and_proxies#aborted-transactions), the section
-    /// returns [`NamedLockError::Database`], before or after its closure. If the closure has failed or panicked, the
-    /// section kills the session instead.
+    /// The section's own statements, before or after the closure, may find that Galera has [aborted that
+    /// transaction](crate::docs::servers_and_proxies#aborted-transactions). The section then returns
+    /// [`NamedLockError::Database`]. Where it can't, for example because it returns the closure's error instead, it
+    /// kills the session.
     ///
     /// This option costs one extra round trip, to check whether the session already holds the lock. If the section has
     /// several locks, they are checked and acquired one at a time.
