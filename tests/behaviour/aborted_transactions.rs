@@ -7,7 +7,7 @@ use diesel::{
     connection::{Instrumentation, SimpleConnection},
     dsl::sql,
     prelude::*,
-    result::Error,
+    result::{DatabaseErrorKind::SerializationFailure, Error},
     sql_types::{BigInt, Nullable, Unsigned},
 };
 use diesel_named_lock::{
@@ -383,6 +383,29 @@ fn outside_a_transaction_of_diesel_the_statement_is_retried() {
         begin_and_abort(conn)
     });
     assert_eq!(section, Ok(()));
+}
+
+/// Checks a limit that `docs/deployments.md` states. The crate does not count a test transaction as an open
+/// transaction, so it retries the statement that received the abort.
+#[test]
+fn in_a_test_transaction_the_abort_is_hidden_and_a_later_write_commits() {
+    if !has_galera() {
+        return;
+    }
+    let (aborter, (name, _)) = (Aborter::with_alter(), lock());
+    let write_around = |check: &dyn Fn(&mut DbConnection) -> QueryResult<()>| {
+        let mut conn = aborter.connect();
+        conn.begin_test_transaction().unwrap();
+        conn.batch_execute(&aborter.first_writes()).unwrap();
+        aborter.abort();
+        let result = check(&mut conn).and_then(|()| conn.batch_execute(&aborter.last_write()));
+        (result, aborter.take_stored())
+    };
+    // This is the control, a check that does not use the crate.
+    let by_hand = write_around(&|conn| diesel::sql_query(format!("DO IS_USED_LOCK('{name}')")).execute(conn).map(drop));
+    assert!(matches!(by_hand, (Err(Error::DatabaseError(SerializationFailure, _)), 0)), "{by_hand:?}");
+
+    assert_eq!(write_around(&|conn| Ok(conn.still_holds(&name).map(drop)?)), (Ok(()), 1));
 }
 
 mod special_servers {
