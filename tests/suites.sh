@@ -9,7 +9,7 @@ private_server_tests=(
     a_commit_before_the_job_that_fails a_server_that_prepares_no_more a_session_that_did_not_respond after_a_crash
     after_a_timeout_with_a_part_of_a_second another_server if_no_connection_can_be_opened on_a_server_without_autocommit
     on_galera_a_migration that_a_read_only_server_refuses that_the_accounts_limit_refuses
-    after_a_commit_is_killed_during_a_backup aborted_transactions::
+    after_a_commit_is_killed_during_a_backup aborted_transactions:: unfinished_transactions::
 )
 feature_suites=(quorum cli operator guides "${portable_suites[@]}")
 # Only --full runs the tests that match these patterns. They cover the tests that inject many faults or use proxies, and

@@ -26,7 +26,7 @@ use super::{
 use crate::statement::{
     Select, Statement,
     backend::{FromRow, Mariadb, NamedLockBackend, Sql},
-    session::{KillOwn, kill_own},
+    session::KillOwn,
 };
 
 pub(crate) struct Blocking;
@@ -92,11 +92,11 @@ impl<C: AnyConnection> Driver<C> for Blocking {
         conn.batch_execute(sql)
     }
 
-    async fn kill_own(conn: &mut C) -> bool {
-        if Self::execute(conn, KillOwn).await.is_err() {
+    async fn kill_own(conn: &mut C, statement: KillOwn) -> bool {
+        if Self::execute(conn, statement).await.is_err() {
             // The server may have refused to prepare the statement (`max_prepared_stmt_count`), so also send it as
             // text. If the session was already killed, this second attempt fails at once.
-            let _ = conn.batch_execute(&kill_own());
+            let _ = conn.batch_execute(&statement.sql());
         }
         true
     }

@@ -27,7 +27,7 @@ use super::{
 };
 use crate::statement::{
     backend::{NamedLockBackend, Sql},
-    session::kill_own,
+    session::KillOwn,
 };
 
 /// The connection argument of the async driver's methods. It is either a bare connection or a [`Closable`] around one.
@@ -44,11 +44,16 @@ pub(crate) trait Handle {
 
     /// Closes the socket if possible, and otherwise asks the server to kill the session.
     ///
-    /// The `KILL` is a weaker fallback, which is needed if no statement is prepared. The `KILL` can't be sent while
-    /// rows are arriving, and the server does not read the `KILL` while the session waits for a lock.
+    /// The kill is a weaker fallback, which is needed if no statement is prepared. Its statement can't be sent while
+    /// rows are arriving. The server does not read the statement while the session waits for a lock, and refuses it
+    /// inside an XA transaction.
     fn close_or_kill(&mut self) {
         self.close_socket();
-        let _ = poll_once(unconstrained(self.conn().batch_execute(&kill_own())));
+        // Nobody reads the response, so the connection's next statement would take the server's OK for its own
+        // success. The comment after the semicolon makes the server announce a further result, which never arrives, so
+        // that statement fails instead. A real second statement would be refused by Router's `connection_sharing`.
+        let sql = format!("{}; /* the session ends here */", KillOwn::ByRollback.sql());
+        let _ = poll_once(unconstrained(self.conn().batch_execute(&sql)));
     }
 }
 

@@ -59,6 +59,7 @@ use self::retry::{Failed, error_number};
 use crate::statement::{
     Statement,
     backend::{FromRow, Mariadb, Sql},
+    session::KillOwn,
 };
 
 /// How long to wait for a response before the connection counts as dead. Any time that the statement may spend waiting
@@ -142,10 +143,10 @@ pub(crate) trait Driver<C> {
     /// Executes `sql` as plain text. Use this for statements that can't be prepared.
     async fn batch(conn: &mut C, sql: &str) -> QueryResult<()>;
 
-    /// Sends a `KILL` for this connection's own session. Returns `false` if the attempt timed out.
+    /// Makes one attempt to kill this connection's own session. Returns `false` if the attempt timed out.
     ///
-    /// Errors are ignored, because a successful `KILL` may end the session before it responds.
-    async fn kill_own(conn: &mut C) -> bool;
+    /// Errors are ignored, because a successful `statement` may end the session before it responds.
+    async fn kill_own(conn: &mut C, statement: KillOwn) -> bool;
 
     /// Makes one attempt to roll back the innermost open transaction or savepoint.
     async fn roll_back_innermost(conn: &mut C) -> QueryResult<()>;

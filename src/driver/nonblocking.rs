@@ -27,11 +27,11 @@ use crate::statement::{
     Statement,
     backend::{FromRow, Mariadb, NamedLockBackend, Sql},
     nonce::SelectWithNonce,
-    session::{KillOwn, Ping, kill_own},
+    session::{KillOwn, Ping},
 };
 
-/// How long to wait after telling a session to kill itself. If the server has not received the `KILL` within this time,
-/// it never will.
+/// How long to wait after telling a session to kill itself. If the server has not received the statement within this
+/// time, it never will.
 const KILL_LIMIT: Duration = Duration::from_secs(1);
 
 /// The async driver. Dropping one of its futures before the response has arrived leaves the connection [out of
@@ -112,15 +112,15 @@ impl<C: AnyConnection, H: Handle<Conn = C>> Driver<H> for Nonblocking {
         handle.conn().batch_execute(sql).await
     }
 
-    /// Sends the `KILL` as text first, because preparing a statement may hang forever if the connection is out of sync.
-    async fn kill_own(handle: &mut H) -> bool {
-        match timeout(KILL_LIMIT, handle.conn().batch_execute(&kill_own())).await {
+    /// Sends the statement as text first, because preparing it may hang forever if the connection is out of sync.
+    async fn kill_own(handle: &mut H, statement: KillOwn) -> bool {
+        match timeout(KILL_LIMIT, handle.conn().batch_execute(&statement.sql())).await {
             Err(_) => {
-                // The `KILL` may never have been sent, because mysql_async first reads any outstanding rows.
+                // The statement may never have been sent, because mysql_async first reads any outstanding rows.
                 handle.close_or_kill();
                 return false;
             }
-            Ok(Err(_)) => drop(Self::execute(handle, KillOwn).await),
+            Ok(Err(_)) => drop(Self::execute(handle, statement).await),
             Ok(Ok(())) => {}
         }
         true

@@ -11,6 +11,7 @@ use diesel::{
 use super::{
     Driver,
     abort::{self, Sent, is_abort, is_serialization_failure},
+    kill::kill_own,
     kind::Pooling,
     out_of_sync::OutOfSync,
 };
@@ -106,10 +107,7 @@ async fn leave_read_only_server<D: Driver<C>, C>(conn: &mut C) {
     match Pooling::of::<C>() {
         Pooling::Plain => {}
         Pooling::ClosesBroken => D::mark_broken(conn),
-        Pooling::MayReuseBroken => {
-            D::mark_broken(conn);
-            D::kill_own(conn).await;
-        }
+        Pooling::MayReuseBroken => kill_own::<D, C>(conn).await,
     }
 }
 

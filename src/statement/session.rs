@@ -88,23 +88,36 @@ where
     }
 }
 
-/// Kills the session that sends this statement.
+/// A statement that kills the session that sends it.
 ///
-/// The statement is prepared, because as text it would count towards the account's `MAX_QUERIES_PER_HOUR` and might be
-/// refused.
-pub(crate) struct KillOwn;
+/// The drivers send it both as text and prepared, because the server may refuse either form. Text counts towards the
+/// account's `MAX_QUERIES_PER_HOUR`, and a prepared statement towards `max_prepared_stmt_count`.
+#[derive(Clone, Copy)]
+pub(crate) enum KillOwn {
+    /// Rolls back the open transaction and ends the session. The server refuses this inside an XA transaction.
+    ByRollback,
+    /// Sends `KILL`, which also works inside an XA transaction. Galera commits the open transaction before it executes
+    /// a `KILL`, so use this only as a last resort.
+    ByKill,
+}
 
-/// Returns the SQL with which a session kills itself.
-///
-/// The SQL finds the session's id by acquiring a lock with a unique name and reading the lock's holder.
-/// `CONNECTION_ID()` could name an unrelated session, because it returns `pseudo_thread_id`, which anybody may set.
-pub(crate) fn kill_own() -> String {
-    let name = LockName::unused("kill");
-    format!("KILL IF(GET_LOCK('{name}', 0), IS_USED_LOCK('{name}'), 0)")
+impl KillOwn {
+    pub(crate) fn sql(self) -> String {
+        match self {
+            Self::ByRollback => "ROLLBACK AND NO CHAIN RELEASE".to_owned(),
+            Self::ByKill => {
+                // Find the session's id by acquiring a lock with a unique name and reading the lock's holder.
+                // `CONNECTION_ID()` could name an unrelated session, because it returns `pseudo_thread_id`, which
+                // anybody may set.
+                let name = LockName::unused("kill");
+                format!("KILL IF(GET_LOCK('{name}', 0), IS_USED_LOCK('{name}'), 0)")
+            }
+        }
+    }
 }
 
 /// Sets `wait_timeout` to one second, so that the server soon ends a session that can't kill itself. A Galera node
-/// without a majority refuses such a `KILL` with error 1047, but accepts this statement.
+/// without a majority refuses both kinds of [`KillOwn`] with error 1047, but accepts this statement.
 pub(crate) struct ExpireOwn;
 
 pub(crate) struct Kill(pub(crate) ConnectionId);
@@ -112,7 +125,7 @@ pub(crate) struct Kill(pub(crate) ConnectionId);
 impl<DB: NamedLockBackend> QueryFragment<DB> for KillOwn {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         out.unsafe_to_cache_prepared();
-        out.push_sql(&kill_own());
+        out.push_sql(&self.sql());
         Ok(())
     }
 }

@@ -280,7 +280,7 @@ fn an_inner_section_that_runs_out_of_attempts_breaks_the_connection_and_loses_th
 }
 
 /// The proxy first interrupts every attempt to release the lock, which makes the crate kill its session. The proxy then
-/// interrupts that `KILL` several times as well.
+/// interrupts that kill several times as well.
 #[test]
 fn a_session_that_cannot_release_is_killed_although_the_kill_is_interrupted() {
     const RELEASES: u32 = 1 + ATTEMPTS;
@@ -290,9 +290,8 @@ fn a_session_that_cannot_release_is_killed_although_the_kill_is_interrupted() {
         let mut conn = interrupted.connect();
         let own_id = id(&mut conn);
         let outcome: Outcome<_> = interrupted.lock().run(&mut conn, |_| {
-            // The pattern `_LOCK(` also matches the crate's `KILL` statement, which uses `GET_LOCK` to find the
-            // session's id.
-            interrupted.proxy.interrupt(RELEASES + times, "_LOCK(");
+            // The pattern matches both `RELEASE_LOCK` and the `ROLLBACK … RELEASE` that kills the session.
+            interrupted.proxy.interrupt(RELEASES + times, "RELEASE");
             Ok(())
         });
         assert!(

@@ -36,6 +36,7 @@ mod several;
 mod several_at_once;
 mod still_holds;
 mod transactions;
+mod unfinished_transactions;
 mod waiting;
 mod watched_guards;
 mod ways_out;

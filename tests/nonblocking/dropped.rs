@@ -15,14 +15,14 @@ use diesel_named_lock::{
 use testkit::{
     backend::Db,
     common::{
-        self, AMPLE_TIME, assert_free, assert_free_soon, hold_elsewhere, holder, is_alive, panic_on_purpose,
+        self, AMPLE_TIME, assert_free, assert_free_soon, hold_elsewhere, holder, is_alive, panic_on_purpose, server,
         unique_name, wait_until,
     },
     hooks::before_each_statement,
     nonblocking::{
         LONG, Number, bb8_of, begin, connect, deadpool_of, drop_when, id, number,
-        polling::{connect_for_polling, is_marked_broken, poll_at_most},
-        table,
+        polling::{connect_for_polling, connect_to, is_marked_broken, poll_at_most},
+        table, until,
     },
 };
 use tokio::runtime::Runtime;
@@ -75,6 +75,60 @@ async fn dropping_a_section_frees_the_lock_even_with_the_statement_cache_disable
     drop_in_the_closure(&mut conn, &name).await;
     assert_free_soon(&name);
     assert_broken(&mut conn, &name).await;
+}
+
+/// The response to the crate's last statement stays unread. The next statement must not take it for its own success.
+async fn assert_writes_fail_after_a_dropped_section(url: &str) {
+    let (name, mut conn) = (unique_name("uncached"), connect_to(url).await);
+    conn.set_prepared_statement_cache_size(CacheSize::Disabled);
+    let (table, session) = (table(&mut conn).await, id(&mut conn).await);
+    drop_in_the_closure(&mut conn, &name).await;
+    wait_until("the session to be gone", || !is_alive(session));
+    for _ in 0..2 {
+        conn.batch_execute(&format!("INSERT INTO {table} VALUES (1)")).await.expect_err("the session has ended");
+    }
+}
+
+#[tokio::test]
+async fn without_a_statement_cache_a_write_after_a_dropped_section_fails() {
+    assert_writes_fail_after_a_dropped_section(server().tcp_url()).await;
+}
+
+mod router {
+    use testkit::real_proxy::RealProxy;
+
+    use super::*;
+
+    /// Connection sharing forbids requests with several statements.
+    #[tokio::test]
+    async fn with_connection_sharing_and_without_a_statement_cache_a_dropped_section_ends_its_session() {
+        if !common::is_mysql() {
+            return common::skip("MySQL");
+        }
+        let pool = "[connection_pool]\nmax_idle_server_connections=8\n";
+        let Some(router) = RealProxy::router(server(), "connection_sharing=1\nconnection_sharing_delay=0", pool) else {
+            return common::skip_without("MySQL Router");
+        };
+        assert_writes_fail_after_a_dropped_section(&router.url()).await;
+    }
+}
+
+/// Checks a limit that `docs/async.md` states. XA refuses the statement with which the crate ends the session.
+#[tokio::test]
+async fn without_a_statement_cache_a_section_dropped_inside_xa_keeps_its_lock_until_the_connection_is_dropped() {
+    let (name, mut conn, is_inside) = (unique_name("xa"), connect().await, OnceLock::new());
+    conn.set_prepared_statement_cache_size(CacheSize::Disabled);
+    let session = id(&mut conn).await;
+    let section = conn.with_named_lock(&*name, AMPLE_TIME, async |conn| -> QueryResult<()> {
+        conn.batch_execute(&format!("XA START '{name}'")).await?;
+        is_inside.set(()).unwrap();
+        std::future::pending().await
+    });
+    drop_when(section, "the transaction has begun", || is_inside.get().is_some()).await;
+    conn.batch_execute("DO 0").await.expect_err("it reads the server's refusal");
+    assert_eq!(holder(&name), Some(session));
+    drop(conn);
+    until("the lock to be free", || holder(&name).is_none()).await;
 }
 
 #[tokio::test]

@@ -28,6 +28,7 @@ mod sections;
 mod spawned;
 mod statements;
 mod storm;
+mod unfinished_transactions;
 mod watched;
 mod within;
 mod wrapper;

@@ -21,10 +21,11 @@ use diesel_named_lock::{
 use testkit::{
     backend::Db,
     common::{
-        AMPLE_TIME, assert_free, assert_free_soon, connect, hold_elsewhere, holder, is_in_state, panic_on_purpose,
-        unique_name,
+        AMPLE_TIME, assert_free, assert_free_soon, connect, hold_elsewhere, holder, is_alive, is_in_state,
+        panic_on_purpose, server, unique_name,
     },
     nonblocking::{LONG, id, number, on_either_pool, polling::poll_at_most, until},
+    unfinished::Unfinished,
 };
 use tokio::{
     sync::{Mutex, oneshot},
@@ -76,6 +77,7 @@ on_either_pool! {
     several_locks_and_transactions_run_on_the_pool => run_each_kind_of_section(1);
     a_panic_of_the_closure_releases_the_lock => panic_in_the_closure(1);
     a_raw_transaction_open_at_a_panic_is_not_committed_by_the_next_user_of_the_pool => panic_in_a_raw_transaction(1);
+    after_a_panic_inside_an_xa_transaction_the_session_ends => panic_in_an_xa_transaction(1);
     a_guard_hands_off_its_lock => hand_off_between_guards(2);
     a_lost_lock_is_reported => lose_the_lock(1);
     no_lock_is_handed_off_after_max_hand_off_time => release_after_max_hand_off_time(1);
@@ -279,6 +281,26 @@ async fn panic_in_a_raw_transaction<P: ConnectionPool<Db>>(pool: P) {
     let next = async |conn: &mut P::Connection| conn.batch_execute("BEGIN; COMMIT").await;
     locks.with_named_lock(&*name, AMPLE_TIME, next).await.unwrap();
     assert_eq!(testkit::common::number(&mut connect(), &format!("SELECT COUNT(*) AS number FROM {table}")), Some(0));
+}
+
+async fn panic_in_an_xa_transaction<P: ConnectionPool<Db>>(pool: P) {
+    let (name, table, locks) = (unique_name("xa_panic"), Unfinished::on(server()), NamedLockPool::new(pool));
+    let session = locks.with_named_lock(&*name, AMPLE_TIME, async |conn| QueryResult::Ok(id(conn).await)).await;
+    let panics = tokio::spawn({
+        let (name, locks, insert) = (name.clone(), locks.clone(), format!("XA START '{name}'; {}", table.insert()));
+        async move {
+            let work = async |conn: &mut P::Connection| -> QueryResult<()> {
+                conn.batch_execute(&insert).await?;
+                panic_on_purpose()
+            };
+            locks.with_named_lock(&*name, AMPLE_TIME, work).await
+        }
+    });
+    assert!(panics.await.unwrap_err().is_panic());
+    let session = session.unwrap();
+    until("the session to be gone", || !is_alive(session)).await;
+    assert_eq!(table.stored(), 0);
+    run_empty_section(locks, name).await;
 }
 
 async fn panic_in_the_closure<P: ConnectionPool<Db>>(pool: P) {

@@ -15,7 +15,7 @@ use diesel::{
 };
 use diesel_named_lock::{LockName, NamedLockError, pool::NamedLockPool};
 
-use testkit::common::*;
+use testkit::{common::*, ignoring::ignoring_pool, unfinished::Unfinished};
 
 use crate::fixture::*;
 
@@ -133,6 +133,25 @@ fn a_raw_transaction_open_at_a_panic_is_not_committed_by_the_next_user_of_the_po
     assert_free(name.as_str());
     locks.pool().get().unwrap().transaction(|conn| sql_query("DO 0").execute(conn)).unwrap();
     assert_eq!(number(&mut connect(), &format!("SELECT COUNT(*) AS number FROM {table}")), Some(0));
+}
+
+/// Inside an XA transaction, the server refuses the `ROLLBACK` with which the crate normally ends a session. The pool
+/// ignores the mark as broken, so it does not close the connection either.
+#[test]
+fn after_a_panic_inside_an_xa_transaction_the_session_ends() {
+    let (locks, name) = (NamedLockPool::new(ignoring_pool(server().url())), unique_name("xa_panic"));
+    let (table, session) = (Unfinished::on(server()), id(&mut locks.pool().get().unwrap()));
+    let section = || {
+        locks.with_named_lock(&*name, AMPLE_TIME, |conn| -> Outcome<()> {
+            conn.batch_execute(&format!("XA START '{name}'; {}", table.insert()))?;
+            panic_on_purpose()
+        })
+    };
+    assert!(thread::scope(|scope| scope.spawn(section).join()).is_err());
+    // Check out at once, before the crate's last resort, a `wait_timeout` of one second, could end the session.
+    assert_ne!(id(&mut locks.pool().get().unwrap()), session);
+    wait_until("the session to be gone", || !is_alive(session));
+    assert_eq!(table.stored(), 0);
 }
 
 /// Diesel also calls the connection's `Instrumentation` hook for the query that confirms a hand-off, so a hook can

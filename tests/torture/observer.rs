@@ -9,6 +9,7 @@ use diesel::{
     result::{ConnectionError, Error},
 };
 use libtest_mimic::Trial;
+use testkit::interrupting::KILL_BY_ROLLBACK;
 
 use crate::{
     held_locks::holds_any,
@@ -191,7 +192,7 @@ impl Instrumentation for Observer {
                     self.killed = true;
                     Message::GivenUp(GivenUp { connection: self.connection, free_after: Duration::ZERO }).send();
                 }
-                if text.starts_with("KILL IF(GET_LOCK(") && !record_if_dropping(self.connection) && !self.killed {
+                if text.starts_with(KILL_BY_ROLLBACK) && !record_if_dropping(self.connection) && !self.killed {
                     self.report_self_kill();
                 }
                 self.sent(text);

@@ -16,7 +16,7 @@ use crate::{
     statement::{
         Statement,
         backend::{FromRow, Mariadb, Sql},
-        session::{Kill, ROLLBACK, SetTimeouts},
+        session::{Kill, KillOwn, ROLLBACK, SetTimeouts},
     },
 };
 
@@ -297,7 +297,7 @@ impl Driver<FakeConnection> for FakeDriver {
         unreachable!("{UNSUPPORTED}")
     }
 
-    async fn kill_own(conn: &mut FakeConnection) -> bool {
+    async fn kill_own(conn: &mut FakeConnection, _: KillOwn) -> bool {
         let effect = conn.next_effect(|| 0);
         conn.exchanges.push(Exchange::KillOwn);
         if !matches!(effect, Effect::InterruptedBefore) {

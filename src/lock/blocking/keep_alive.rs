@@ -270,7 +270,7 @@ where
             if watch.is_lost() {
                 status::mark_broken(conn);
                 // Kill the session. If the ping was only interrupted, the session is still alive, and the release could
-                // succeed even though we have reported a loss. Wait for `compute` to end first, because the `KILL` is
+                // succeed even though we have reported a loss. Wait for `compute` to end first, because the kill is
                 // less likely to fail then.
                 let _ = done_receiver.recv();
                 ready(kill_own::<Blocking, C>(conn));

@@ -183,10 +183,10 @@ impl<P: AsyncAccess> Drop for CloseOnDrop<P> {
             // Enter the runtime, because dropping the connection may make its pool open a replacement.
             let _entered = self.runtime.as_ref().map(runtime::Handle::enter);
             let closing = self.closing.as_ref().filter(|_| self.tracker.may_be_waiting());
-            // Don't send a `KILL` if the session may be waiting for a lock and its pool closes broken connections. When
+            // Don't kill the session if it may be waiting for a lock and its pool closes broken connections. When
             // Diesel's statement cache is disabled, `close_socket` has no effect, and the socket stays open until the
-            // pool closes it. A waiting session does not read the `KILL`, and the unread `KILL` would keep the session
-            // from noticing that the socket was closed.
+            // pool closes it. A waiting session does not read the statement that kills it, and the unread statement
+            // would keep the session from noticing that the socket was closed.
             let pool_closes = closing.is_some() && Pooling::of::<P::Target>() == Pooling::ClosesBroken;
             mark_and_close(&mut conn, if pool_closes { Handle::close_socket } else { Handle::close_or_kill });
             conn.conn.discard(closing.is_some_and(|closing| !closing.try_add()));

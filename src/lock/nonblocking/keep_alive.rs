@@ -118,7 +118,7 @@ async fn ping_until_stopped<G: Watchable>(
     }
     drop(mark_lost_on_drop);
     // We have reported a loss, so kill the session to make the release fail too. First wait until the `WatchedGuard`
-    // tells this task to stop, because a later `KILL` is less likely to fail.
+    // tells this task to stop, because a later kill is less likely to fail.
     if !is_stopped {
         let _ = stop_receiver.await;
     }

@@ -1,7 +1,7 @@
 //! Makes a Galera node abort a transaction, and checks what the transaction has stored.
 
 use std::sync::{
-    Arc, LazyLock,
+    Arc,
     atomic::{AtomicBool, Ordering::SeqCst},
 };
 
@@ -14,7 +14,7 @@ use test_server::{Product, Server, galera_library};
 
 use crate::{
     backend::DbConnection,
-    clusters::{connect_to, galera::first_node},
+    clusters::{connect_to, galera::shared_node},
     common::{id, is_mysql, number, skip, skip_without, unique_name, wait_until},
     hooks::before_each_statement,
 };
@@ -47,8 +47,7 @@ pub struct Aborter {
 impl Aborter {
     /// Aborts with an `ALTER`, on a single node that the tests of a program share.
     pub fn with_alter() -> Self {
-        static NODE: LazyLock<Server> = LazyLock::new(first_node);
-        Self::new(&NODE, None)
+        Self::new(shared_node(), None)
     }
 
     /// Aborts a transaction on `node` by writing one of its rows on `other`.

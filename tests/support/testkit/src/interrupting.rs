@@ -35,6 +35,9 @@ const INTERRUPTED: &str =
 /// How many times diesel-named-lock tries an interrupted statement before it returns the error.
 pub const ATTEMPTS: u32 = 20;
 
+/// The statement with which diesel-named-lock kills its own session.
+pub const KILL_BY_ROLLBACK: &str = "ROLLBACK AND NO CHAIN RELEASE";
+
 /// A TCP proxy that interrupts commands as `KILL QUERY` would.
 pub struct InterruptingProxy {
     url: String,

@@ -22,3 +22,4 @@ pub mod proxy;
 pub mod real_proxy;
 pub mod round_trips;
 pub mod statement_failures;
+pub mod unfinished;

@@ -1,6 +1,6 @@
 //! Starts and partitions MariaDB Galera clusters.
 
-use std::{fs, os::unix::fs::symlink, path::Path};
+use std::{fs, os::unix::fs::symlink, path::Path, sync::LazyLock};
 
 use diesel::{connection::SimpleConnection, prelude::*, sql_query, sql_types::Text};
 use tempfile::TempDir;
@@ -19,6 +19,12 @@ pub fn first_node() -> Server {
     let mut conn = connect_to(&node);
     wait_at_most(LONG_PATIENCE, "the node to be ready", || status(&mut conn, "wsrep_ready") == "ON");
     node
+}
+
+/// Returns a [`first_node`] that the tests of a program share. The first call starts it.
+pub fn shared_node() -> &'static Server {
+    static NODE: LazyLock<Server> = LazyLock::new(first_node);
+    &NODE
 }
 
 /// A Galera cluster of three nodes. The first node bootstraps it.
