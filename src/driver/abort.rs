@@ -36,7 +36,8 @@ pub(super) fn is_in_transaction<D: Driver<C>, C>(conn: &mut C) -> bool {
 }
 
 /// Returns `SerializationFailure` as the outer error if `result` reports an abort, and `Ok(result)` otherwise. Call
-/// this right after the statement, because it may have to read the server's record of errors.
+/// this right after the statement, because it may have to read the server's record of errors. If that read finds the
+/// connection out of sync, [`OutOfSync`] replaces the error in `result`.
 pub(crate) async fn pass_on<D: Driver<C>, C, T>(
     conn: &mut C,
     result: QueryResult<T>,
@@ -47,9 +48,14 @@ pub(crate) async fn pass_on<D: Driver<C>, C, T>(
         return Ok(Err(error));
     }
     let may_be_unrecognised = sent == Sent::AsText || !D::recognises_deadlocks();
-    match is_serialization_failure(&error) || may_be_unrecognised && D::has_recorded_deadlock(conn).await {
-        true => Err(into_serialization_failure(error)),
-        false => Ok(Err(error)),
+    let is_abort = match is_serialization_failure(&error) {
+        false if may_be_unrecognised => D::has_recorded_deadlock(conn).await,
+        is_abort => Ok(is_abort),
+    };
+    match is_abort {
+        Ok(true) => Err(into_serialization_failure(error)),
+        Ok(false) => Ok(Err(error)),
+        Err(out_of_sync) => Ok(Err(out_of_sync)),
     }
 }
 
@@ -63,21 +69,23 @@ pub(super) fn into_serialization_failure(error: Error) -> Error {
 }
 
 /// Implements [`Driver::has_recorded_deadlock`].
-pub(super) async fn read_recorded_deadlock<D: Driver<C>, C>(conn: &mut C) -> bool {
+pub(super) async fn read_recorded_deadlock<D: Driver<C>, C>(conn: &mut C) -> QueryResult<bool> {
     // The abort may arrive only now, and make one of these statements fail. The second attempt then finds its record.
     for _ in 0..2 {
-        let [count, last] = GET_LAST_DIAGNOSTICS;
-        if D::batch(conn, count).await.is_err() || D::batch(conn, last).await.is_err() {
-            continue;
-        }
-        match D::query(conn, &LastErrorNumber).await {
-            Ok(number) => return number == Some(DEADLOCK),
-            Err(error) if is_serialization_failure(&error) => return true,
-            Err(error) if OutOfSync::is(&error) => break,
+        let read = async {
+            for get in GET_LAST_DIAGNOSTICS {
+                D::batch(conn, get).await?;
+            }
+            D::query(conn, &LastErrorNumber).await
+        };
+        match read.await {
+            Ok(number) => return Ok(number == Some(DEADLOCK)),
+            Err(error) if is_serialization_failure(&error) => return Ok(true),
+            Err(error) if OutOfSync::is(&error) => return Err(error),
             Err(_) => {}
         }
     }
-    false
+    Ok(false)
 }
 
 /// Kills the session after an abort that the application will not receive, so that none of its later writes commits.

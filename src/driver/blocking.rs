@@ -46,7 +46,10 @@ impl<C: AnyConnection> Driver<C> for Blocking {
         Mysql: QueryMetadata<S::SqlType>,
         Mariadb: QueryMetadata<S::SqlType>,
     {
-        query(conn, statement, |conn, error| Failed { number: ready(error_number::<Self, C>(conn, &error)), error })
+        query(conn, statement, |conn, mut error| Failed {
+            number: ready(error_number::<Self, C>(conn, &mut error)),
+            error,
+        })
     }
 
     fn recognises_deadlocks() -> bool {

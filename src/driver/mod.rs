@@ -92,7 +92,7 @@ pub(crate) trait Driver<C> {
     {
         match Self::query(conn, statement).await {
             Ok(response) => Ok(response),
-            Err(error) => Err(Failed { number: error_number::<Self, C>(conn, &error).await, error }),
+            Err(mut error) => Err(Failed { number: error_number::<Self, C>(conn, &mut error).await, error }),
         }
     }
 
@@ -103,8 +103,8 @@ pub(crate) trait Driver<C> {
     }
 
     /// Queries whether the last error that the server has recorded for the session is error 1213. Returns `false` if
-    /// the record can't be read.
-    async fn has_recorded_deadlock(conn: &mut C) -> bool
+    /// the record can't be read, and an error only if the connection is out of sync.
+    async fn has_recorded_deadlock(conn: &mut C) -> QueryResult<bool>
     where
         Self: Sized,
     {

@@ -20,14 +20,21 @@ use futures_core::Stream;
 use tokio::time::{sleep, timeout};
 
 use super::{
-    Driver, abort::read_recorded_deadlock, close::Handle, connection::nonblocking::AnyConnection,
-    idle_scope::response_limit, out_of_sync::OutOfSync, status::nonblocking as status,
+    Driver,
+    abort::{is_abort, read_recorded_deadlock},
+    close::Handle,
+    connection::nonblocking::AnyConnection,
+    idle_scope::response_limit,
+    kill::kill_own,
+    out_of_sync::OutOfSync,
+    retry::pauses,
+    status::nonblocking as status,
 };
 use crate::statement::{
     Statement,
     backend::{FromRow, Mariadb, NamedLockBackend, Sql},
     nonce::SelectWithNonce,
-    session::{KillOwn, Ping},
+    session::{KillOwn, Ping, ROLLBACK},
 };
 
 /// How long to wait after telling a session to kill itself. If the server has not received the statement within this
@@ -51,13 +58,12 @@ impl<C: AnyConnection, H: Handle<Conn = C>> Driver<H> for Nonblocking {
         handle.remember(&query);
         let limit = response_limit(handle.conn());
         let row = first_row(handle.conn(), query);
-        let response = await_response(statement.wait(), limit, row).await.and_then(|(returned_nonce, row)| {
-            match returned_nonce == nonce {
-                true => Ok(statement.read(row)),
-                false => Err(OutOfSync::OtherResponse.into()),
-            }
-        });
-        response.inspect_err(|error| mark_if_out_of_sync(handle.conn(), error))
+        let error = match await_response(statement.wait(), limit, row).await {
+            Ok((returned_nonce, row)) if returned_nonce == nonce => return Ok(statement.read(row)),
+            Ok(_) => OutOfSync::OtherResponse.into(),
+            Err(error) => error,
+        };
+        Err(check_error(handle.conn(), error).await)
     }
 
     fn recognises_deadlocks() -> bool {
@@ -66,8 +72,8 @@ impl<C: AnyConnection, H: Handle<Conn = C>> Driver<H> for Nonblocking {
 
     /// The future is boxed and its type is erased, because every retried statement contains it. Otherwise, the futures
     /// of callers would grow, and reach the compiler's recursion limit sooner.
-    async fn has_recorded_deadlock(handle: &mut H) -> bool {
-        let read: Pin<Box<dyn Future<Output = bool> + Send>> =
+    async fn has_recorded_deadlock(handle: &mut H) -> QueryResult<bool> {
+        let read: Pin<Box<dyn Future<Output = QueryResult<bool>> + Send>> =
             Box::pin(read_recorded_deadlock::<Self, C>(handle.conn()));
         read.await
     }
@@ -80,7 +86,8 @@ impl<C: AnyConnection, H: Handle<Conn = C>> Driver<H> for Nonblocking {
             handle.conn().execute_returning_count(C::Backend::statement(statement)),
         )
         .await;
-        executed.map(drop).inspect_err(|error| mark_if_out_of_sync(handle.conn(), error))
+        let Err(error) = executed else { return Ok(()) };
+        Err(check_error(handle.conn(), error).await)
     }
 
     /// Sends a ping first, to check that the connection is in sync.
@@ -108,8 +115,16 @@ impl<C: AnyConnection, H: Handle<Conn = C>> Driver<H> for Nonblocking {
         handle.conn().execute_returning_count(C::Backend::statement(statement)).await
     }
 
+    /// A [`ROLLBACK`] has no time limit, because undoing a large transaction can take a long time.
     async fn batch(handle: &mut H, sql: &str) -> QueryResult<()> {
-        handle.conn().batch_execute(sql).await
+        if sql == ROLLBACK {
+            return handle.conn().batch_execute(sql).await;
+        }
+        let limit = response_limit(handle.conn());
+        let Err(error) = await_response(Duration::ZERO, limit, handle.conn().batch_execute(sql)).await else {
+            return Ok(());
+        };
+        Err(check_error(handle.conn(), error).await)
     }
 
     /// Sends the statement as text first, because preparing it may hang forever if the connection is out of sync.
@@ -153,10 +168,40 @@ impl<C: AnyConnection, H: Handle<Conn = C>> Driver<H> for Nonblocking {
     }
 }
 
-fn mark_if_out_of_sync<C: AnyConnection>(conn: &mut C, error: &Error) {
-    if OutOfSync::is(error) {
-        status::mark_broken(conn);
+/// Returns the error to report for a failed statement, and marks the connection as broken if it is out of sync.
+///
+/// An error carries no nonce, so an [abort](super::abort) may be the response to a cancelled statement. The caller
+/// would then retry its transaction on a connection whose responses arrive one statement late. So unless a ping shows
+/// that the connection is in sync, this function kills the session and returns [`OutOfSync`] instead of the abort.
+///
+/// The future is boxed because it is recursive, and to keep the futures of callers small.
+fn check_error<C: AnyConnection>(conn: &mut C, error: Error) -> Pin<Box<dyn Future<Output = Error> + Send + '_>> {
+    Box::pin(async move {
+        if OutOfSync::is(&error) {
+            status::mark_broken(conn);
+        } else if is_abort::<Nonblocking, C>(conn, &error)
+            && let Err(out_of_sync) = check_in_sync(conn).await
+        {
+            kill_own::<Nonblocking, C>(conn).await;
+            return out_of_sync;
+        }
+        error
+    })
+}
+
+/// Sends a ping, and retries it after an error. Returns [`OutOfSync`] unless a response echoes its ping's nonce.
+async fn check_in_sync<C: AnyConnection>(conn: &mut C) -> QueryResult<()> {
+    for pause in pauses() {
+        let (nonce, limit) = (next_nonce(), response_limit(conn));
+        let row = first_row(conn, SelectWithNonce { statement: &Ping, nonce });
+        match await_response(Duration::ZERO, limit, row).await {
+            Ok((returned_nonce, _)) if returned_nonce == nonce => return Ok(()),
+            Ok(_) => break,
+            Err(error) if OutOfSync::is(&error) => return Err(error),
+            Err(_) => <Nonblocking as Driver<C>>::pause(pause).await,
+        }
     }
+    Err(OutOfSync::OtherResponse.into())
 }
 
 /// Returns a number that is unique among the queries of this process. The number is too large for an `i32`, so a pool

@@ -77,9 +77,9 @@ impl RetryOn {
         self,
         conn: &mut C,
         attempts: &mut Attempts,
-        error: Error,
+        mut error: Error,
     ) -> Result<Duration, Failed> {
-        let number = error_number::<D, C>(conn, &error).await;
+        let number = error_number::<D, C>(conn, &mut error).await;
         let Failed { error, .. } = Failed::new::<D, C>(conn, number, error);
         let may_retry = self.includes(number) && !is_abort::<D, C>(conn, &error);
         D::clear_cache(conn);
@@ -238,8 +238,9 @@ impl Failed {
 
 /// Reads the error number of `error` from the server. Call this right after the failure, before any other statement.
 ///
-/// Also returns [`DEADLOCK`] if one of the statements that read the number receives an [abort].
-pub(crate) async fn error_number<D: Driver<C>, C>(conn: &mut C, error: &Error) -> Option<i32> {
+/// Also returns [`DEADLOCK`] if one of the statements that read the number receives an [abort]. If one of them finds
+/// the connection out of sync, [`OutOfSync`] replaces `error`, so that the caller does not retry its statement.
+pub(crate) async fn error_number<D: Driver<C>, C>(conn: &mut C, error: &mut Error) -> Option<i32> {
     // On a connection that is out of sync, the next responses belong to earlier statements, which may still be waiting
     // for a lock.
     if OutOfSync::is(error) {
@@ -249,18 +250,32 @@ pub(crate) async fn error_number<D: Driver<C>, C>(conn: &mut C, error: &Error) -
     if is_serialization_failure(error) {
         return Some(DEADLOCK);
     }
-    for get in GET_DIAGNOSTICS {
-        let stored = D::batch(conn, get).await;
-        let Ok(stored) = abort::pass_on::<D, C, _>(conn, stored, Sent::AsText).await else { return Some(DEADLOCK) };
-        stored.ok()?;
-    }
-    let number = match query_with_retry::<D, C, _>(conn, &ErrorNumber).await {
-        Ok(number) => number,
-        Err(error) => return is_abort::<D, C>(conn, &error).then_some(DEADLOCK),
+    // An async block would be shorter, but would make the futures of callers reach the compiler's recursion limit sooner.
+    let failure = 'read: {
+        for get in GET_DIAGNOSTICS {
+            let stored = D::batch(conn, get).await;
+            if let Err(failure) | Ok(Err(failure)) = abort::pass_on::<D, C, _>(conn, stored, Sent::AsText).await {
+                break 'read failure;
+            }
+        }
+        let number = match query_with_retry::<D, C, _>(conn, &ErrorNumber).await {
+            Ok(number) => number,
+            Err(failure) => break 'read failure,
+        };
+        // The number is that of the first error in the server's record, but an abort is the last.
+        if D::recognises_deadlocks() || !abort::is_in_transaction::<D, C>(conn) {
+            return number;
+        }
+        match D::has_recorded_deadlock(conn).await {
+            Ok(is_deadlock) => return if is_deadlock { Some(DEADLOCK) } else { number },
+            Err(failure) => failure,
+        }
     };
-    // The number is that of the first error in the server's record, but an abort is the last.
-    let may_be_abort = !D::recognises_deadlocks() && abort::is_in_transaction::<D, C>(conn);
-    if may_be_abort && D::has_recorded_deadlock(conn).await { Some(DEADLOCK) } else { number }
+    if OutOfSync::is(&failure) {
+        *error = failure;
+        return None;
+    }
+    is_abort::<D, C>(conn, &failure).then_some(DEADLOCK)
 }
 
 #[cfg(test)]

@@ -170,6 +170,25 @@ async fn an_abort_after_an_interruption_is_not_lost_in_the_retry() {
     assert_all(Reported, &abort_each_statement(&aborter, &lock, step).await);
 }
 
+/// Before the crate reports an abort, it checks with a ping that the connection is in sync.
+#[tokio::test]
+async fn an_interruption_after_the_abort_does_not_kill_the_session() {
+    if !has_galera() {
+        return;
+    }
+    let (aborter, (name, lock)) = (Aborter::with_alter(), lock());
+    let proxy = InterruptingProxy::to(&aborter.url);
+    let mut guard = lock.acquire(connect_to(proxy.url()).await).await.unwrap();
+    let result = guard.transaction(async |conn| {
+        conn.batch_execute(&aborter.first_writes()).await?;
+        aborter.abort();
+        proxy.interrupt(3, "nonce, 1 ");
+        conn.still_holds(&name).await?;
+        conn.batch_execute(&aborter.last_write()).await
+    });
+    assert_eq!((Outcome::of(result.await, guard.still_holds().await), aborter.take_stored()), (Reported, 0));
+}
+
 #[test]
 fn a_wrapped_connection_reports_the_abort() {
     use diesel::Connection;

@@ -29,6 +29,7 @@ mod spawned;
 mod statements;
 mod storm;
 mod unfinished_transactions;
+mod untrusted_errors;
 mod watched;
 mod within;
 mod wrapper;

@@ -78,8 +78,8 @@ pub(crate) enum Privilege {
 /// Converts the error of a failed statement into an [`OperatorError`]. `privilege` is the privilege that the statement
 /// needs. If the account lacks that privilege, the result is `Denied`. Call this function right after the failure,
 /// because it reads the session's last error number.
-pub(crate) async fn explain<D: Driver<C>, C>(conn: &mut C, privilege: Privilege, error: Error) -> OperatorError {
-    let number = error_number::<D, C>(conn, &error).await;
+pub(crate) async fn explain<D: Driver<C>, C>(conn: &mut C, privilege: Privilege, mut error: Error) -> OperatorError {
+    let number = error_number::<D, C>(conn, &mut error).await;
     let failed = Failed::new::<D, C>(conn, number, error);
     explain_failed::<D, C>(conn, privilege, failed).await
 }
