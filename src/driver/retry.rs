@@ -250,7 +250,8 @@ pub(crate) async fn error_number<D: Driver<C>, C>(conn: &mut C, error: &mut Erro
     if is_serialization_failure(error) {
         return Some(DEADLOCK);
     }
-    // An async block would be shorter, but would make the futures of callers reach the compiler's recursion limit sooner.
+    // An async block would be shorter, but would make the futures of callers reach the compiler's recursion limit
+    // sooner.
     let failure = 'read: {
         for get in GET_DIAGNOSTICS {
             let stored = D::batch(conn, get).await;

@@ -251,8 +251,8 @@ pub enum NamedLockError {
     /// * The closure replaced its connection with a dead connection, whose id can't be queried. The original session
     ///   holds the lock until the original connection is dropped.
     /// * The closure used `execute` to call a stored procedure that returns rows, and the client library is
-    ///   libmysqlclient. After such a call, no statement reaches the server, not even a `KILL`. The session holds the
-    ///   lock until its connection is dropped. A pool drops the connection immediately.
+    ///   libmysqlclient. After such a call, no statement reaches the server, so the crate can't kill the session. The
+    ///   session holds the lock until its connection is dropped. A pool drops the connection immediately.
     #[error(
         "named lock `{name}` was lost by connection {connection_id}: the closure has run, but another session may have held the lock \
          meanwhile; check what it wrote before you run it again{}",

@@ -28,6 +28,9 @@ use crate::{
 /// it checks that the session is still the holder. When the function returns `Ok`, that session does not hold the lock,
 /// but another session may have acquired it.
 ///
+/// Call this function outside a transaction, because on Galera, [`KILL` commits the transaction of its
+/// sender](crate::docs::servers_and_proxies#kill-commits-a-transaction).
+///
 /// # What it does not promise
 ///
 /// You can't break permits or a shared lock by the name that you created them with, because their locks on the server
@@ -67,6 +70,9 @@ pub fn break_lock<C: AnyConnection>(conn: &mut C, name: &LockName) -> Result<Opt
 ///
 /// Use this function instead of [`break_lock`] if you have already looked up the holder. It kills no other session,
 /// even if another session has acquired the lock in the meantime.
+///
+/// Call this function outside a transaction, because on Galera, [`KILL` commits the transaction of its
+/// sender](crate::docs::servers_and_proxies#kill-commits-a-transaction).
 ///
 /// ```no_run
 /// # use diesel::MysqlConnection;

@@ -29,7 +29,7 @@ fn nested_transactions_left_open_after_ddl_are_reported_and_the_session_survives
 }
 
 /// Statements sent as text count against `MAX_QUERIES_PER_HOUR`, but prepared statements don't. So the server refuses
-/// the `ROLLBACK`, but still accepts a prepared `KILL`.
+/// the `ROLLBACK`, but still accepts the prepared statement that kills the session.
 #[test]
 fn a_rollback_that_the_accounts_limit_refuses_kills_the_session_and_frees_the_lock() {
     let (name, account, table) = (unique_name("limited_account"), unique_name("u"), unique_name("t"));

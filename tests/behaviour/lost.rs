@@ -43,8 +43,8 @@ fn a_session_killed_in_the_closure_returns_lost_and_the_pool_replaces_it() {
     assert_healthy(&pool, &name);
 }
 
-/// If the server refuses to prepare statements, the crate can still send `KILL` as text. That frees the lock even
-/// though there is no pool to close the connection.
+/// If the server refuses to prepare statements, the crate can still kill the session with a statement that it sends as
+/// text. That frees the lock even though there is no pool to close the connection.
 #[test]
 fn a_server_that_prepares_no_more_statements_can_still_kill_the_session() {
     let (server, name) = (Server::start(server().product()).expect("a server of its own"), unique_name("not_prepared"));

@@ -143,7 +143,8 @@ fn a_pseudo_thread_id_equal_to_another_sessions_id_kills_neither_session() {
     assert!(is_alive(own_id) && is_alive(other_id));
 }
 
-/// `CONNECTION_ID()` returns the `pseudo_thread_id`, so `KILL CONNECTION_ID()` would kill the wrong session here.
+/// `CONNECTION_ID()` returns the `pseudo_thread_id`, so `KILL CONNECTION_ID()` would kill the wrong session here. The
+/// proxy interrupts every rollback, so the crate falls back to `KILL`.
 #[test]
 fn a_session_with_a_pseudo_thread_id_kills_itself_and_not_the_session_with_that_id() {
     let name = unique_name("pseudo_killed");

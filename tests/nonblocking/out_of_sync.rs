@@ -41,8 +41,8 @@ async fn leave_rows_unread(conn: &mut impl NamedLockConnection<Db>, name: &str) 
     assert!(matches!(outcome, Err(NamedLockError::Lost { .. })), "{outcome:?}");
 }
 
-/// The unread rows keep the section from sending even a `KILL` for its own session, so the section has to close the
-/// connection.
+/// The unread rows keep the section from sending even the statement that kills its session, so the section has to close
+/// the connection.
 #[tokio::test]
 async fn a_section_whose_closure_leaves_rows_unread_is_lost_and_frees_its_lock() {
     let (name, mut plain, pool) = (unique_name("unread"), connect().await, deadpool_of(1));

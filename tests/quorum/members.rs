@@ -90,7 +90,7 @@ fn a_home_that_is_unreachable_for_less_than_the_idle_limit_does_not_end_the_sect
         proxy.interrupt(u32::MAX, "IS_USED_LOCK(");
         // Each check begins with a checkout, so the second checkout shows that the guard has handled the failure of the
         // first check. Counting interrupted statements would not show that, because a failed check goes on to kill its
-        // own session, and that `KILL` also contains `IS_USED_LOCK`.
+        // own session after the last of them.
         let earlier = checkouts.by_others().len();
         wait_until("the check after the failed one", || checkouts.by_others().len() >= earlier + 2 || watch.is_lost());
         assert!(proxy.interrupted() >= ATTEMPTS, "no check has failed");
