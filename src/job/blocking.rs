@@ -211,6 +211,10 @@ impl SingletonJob {
     /// # Errors
     ///
     /// Returns [`JobError::NoLedger`] or [`JobError::Ledger`], or the errors of invalid options.
+    ///
+    /// If the server has [aborted Diesel's open transaction](crate::docs::servers_and_proxies#aborted-transactions),
+    /// returns [`JobError::Lock`] with [`Database`](crate::NamedLockError::Database) inside. Retry the whole
+    /// transaction then. [`work_ran`](JobError::work_ran) is true for that error, although this method runs no closure.
     pub fn status<C: AnyConnection>(&self, conn: &mut C) -> Result<Option<JobStatus>, JobError> {
         ready(self.last_run::<Blocking, C>(conn))
     }
@@ -223,7 +227,7 @@ impl SingletonJob {
     ///
     /// # Errors
     ///
-    /// Returns the errors of [`status`](Self::status).
+    /// Returns the errors of [`status`](Self::status), including [`JobError::Lock`] for an aborted transaction.
     pub fn given_up_keys<C: AnyConnection>(&self, conn: &mut C) -> Result<Vec<String>, JobError> {
         ready(self.find_given_up_keys::<Blocking, C>(conn))
     }
@@ -235,7 +239,8 @@ impl SingletonJob {
     /// # Errors
     ///
     /// Returns [`JobError::NoLedger`] if the connection has no current database, or
-    /// [`Broken`](crate::NamedLockError::Broken) if the query fails.
+    /// [`Broken`](crate::NamedLockError::Broken) if the query fails. Reports an aborted transaction as
+    /// [`status`](Self::status) does, as [`JobError::Lock`] with [`Database`](crate::NamedLockError::Database) inside.
     pub fn lock_name_on<C: AnyConnection>(&self, conn: &mut C) -> Result<LockName, JobError> {
         ready(self.resolve_database::<Blocking, C>(conn)).map(|job| job.lock_name())
     }

@@ -379,7 +379,7 @@ impl SingletonJob {
     ///
     /// # Errors
     ///
-    /// Returns [`JobError::NoLedger`], [`JobError::Ledger`], or the errors of invalid options.
+    /// Returns the same errors as the blocking version, including [`JobError::Lock`] for an aborted transaction.
     #[expect(clippy::manual_async_fn, reason = "`Send` is part of the signature, also for generic callers")]
     pub fn status<C: AnyConnection>(
         &self,

@@ -269,7 +269,10 @@ fn a_query_about_a_job_reports_the_abort() {
     runner.batch_execute(ledger).unwrap();
     let job = SingletonJob::new(unique_name("job")).unwrap().at_most_every(NEVER).per_database();
     let assert_reports = |step: &dyn Fn(&mut DbConnection) -> Result<(), JobError>| {
-        assert_all(Reported, &abort_each_statement(&aborter, &lock, |conn| Ok(step(conn)?)));
+        let check = |error: &JobError| {
+            assert!(matches!(error, JobError::Lock(NamedLockError::Database(_))) && error.work_ran(), "{error:?}");
+        };
+        assert_all(Reported, &abort_each_statement(&aborter, &lock, |conn| Ok(step(conn).inspect_err(check)?)));
     };
     let ran = job.run(&mut runner, |_| {
         assert_reports(&|conn| job.status(conn).map(drop));
