@@ -44,7 +44,10 @@ async fn a_panic_in_a_lock_pools_section_stores_nothing() {
         let locks = NamedLockPool::new(bb8::Pool::builder().build(Manager::new(&table.url)).await.unwrap());
         let section = tokio::spawn({
             let (locks, name) = (locks.clone(), name.clone());
-            async move { locks.with_named_lock(&*name, AMPLE_TIME, async |conn| write_and_panic(conn, sql).await).await }
+            async move {
+                let section = locks.with_named_lock(&*name, AMPLE_TIME, async |conn| write_and_panic(conn, sql).await);
+                section.await
+            }
         });
         assert!(section.await.unwrap_err().is_panic());
         table.assert_rolled_back_and_free(&name);
