@@ -122,7 +122,7 @@ impl SilentAfterError {
         this.interrupting.interrupt(1, sql);
         let error = timeout(PATIENCE, call(&mut this.conn, &name)).await.expect("the call hangs").unwrap_err();
         assert!(format!("{error:?}").contains("NoResponse { seconds: 10 }"), "{error:?}");
-        assert_eq!(this.later_statements.load(SeqCst), 1);
+        assert_eq!(AtomicU32::load(&this.later_statements, SeqCst), 1);
         assert!(matches!(begin(&mut this.conn).await, Err(Error::BrokenTransactionManager)));
     }
 }
