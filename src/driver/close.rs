@@ -49,11 +49,7 @@ pub(crate) trait Handle {
     /// inside an XA transaction.
     fn close_or_kill(&mut self) {
         self.close_socket();
-        // Nobody reads the response, so the connection's next statement would take the server's OK for its own
-        // success. The comment after the semicolon makes the server announce a further result, which never arrives, so
-        // that statement fails instead. A real second statement would be refused by Router's `connection_sharing`.
-        let sql = format!("{}; /* the session ends here */", KillOwn::ByRollback.sql());
-        let _ = poll_once(unconstrained(self.conn().batch_execute(&sql)));
+        let _ = poll_once(unconstrained(self.conn().batch_execute(&KillOwn::ByRollback.async_sql())));
     }
 }
 

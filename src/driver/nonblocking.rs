@@ -129,7 +129,7 @@ impl<C: AnyConnection, H: Handle<Conn = C>> Driver<H> for Nonblocking {
 
     /// Sends the statement as text first, because preparing it may hang forever if the connection is out of sync.
     async fn kill_own(handle: &mut H, statement: KillOwn) -> bool {
-        match timeout(KILL_LIMIT, handle.conn().batch_execute(&statement.sql())).await {
+        match timeout(KILL_LIMIT, handle.conn().batch_execute(&statement.async_sql())).await {
             Err(_) => {
                 // The statement may never have been sent, because mysql_async first reads any outstanding rows.
                 handle.close_or_kill();

@@ -114,6 +114,19 @@ impl KillOwn {
             }
         }
     }
+
+    /// Returns the SQL to send as text on an async connection, where the response may stay unread.
+    ///
+    /// The connection's next statement would take the rollback's OK for its own success. A comment after a semicolon
+    /// makes the server announce a further result, which never arrives, so that the next statement fails instead. MySQL
+    /// Router's `connection_sharing` would refuse a real second statement.
+    #[cfg(feature = "async")]
+    pub(crate) fn async_sql(self) -> String {
+        match self {
+            Self::ByRollback => self.sql() + "; /* the session ends here */",
+            Self::ByKill => self.sql(),
+        }
+    }
 }
 
 /// Sets `wait_timeout` to one second, so that the server soon ends a session that can't kill itself. A Galera node

@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use diesel::{
     QueryResult,
+    connection::CacheSize,
     result::Error,
     sql_query,
     sql_types::{BigInt, Text},
@@ -19,12 +20,17 @@ use diesel_named_lock::{
 };
 use testkit::{
     backend::Db,
-    common::{AMPLE_TIME, PATIENCE, assert_free_soon, server, unique_name},
-    nonblocking::{
-        Number, bb8_of, connect, deadpool_of, number,
-        polling::{connect_for_polling, poll_at_most},
-        table,
+    common::{
+        self, AMPLE_TIME, NEVER, PATIENCE, assert_free_soon, hold_elsewhere, is_alive, process_list, server,
+        unique_name, wait_until,
     },
+    interrupting::{ATTEMPTS, InterruptingProxy, KILL_BY_ROLLBACK},
+    nonblocking::{
+        Number, bb8_of, connect, deadpool_of, drop_when, id, number,
+        polling::{connect_for_polling, connect_to, poll_at_most},
+        table, until,
+    },
+    proxy::Proxy,
 };
 use tokio::{sync::Notify, time::timeout};
 
@@ -136,4 +142,37 @@ async fn dropping_a_savepoint_statement_fails_the_transaction_without_a_panic() 
         .await;
     assert!(matches!(outcome, Err(Error::BrokenTransactionManager)), "{outcome:?}");
     assert_free_soon(&name);
+}
+
+/// The crate waits for only a second for the response to its kill, and rolling back a large transaction takes longer.
+/// The closure's next statement must not take the late response for its own success.
+#[tokio::test]
+async fn a_commit_fails_after_a_kill_whose_response_was_late() {
+    let delaying = Proxy::to(server());
+    delaying.partition_at(KILL_BY_ROLLBACK, 0);
+    let interrupting = InterruptingProxy::to(delaying.url());
+    let mut conn = connect_to(interrupting.url()).await;
+    let (table, session) = (table(&mut conn).await, id(&mut conn).await);
+    conn.batch_execute(&format!("BEGIN; INSERT INTO {table} VALUES (1)")).await.unwrap();
+    interrupting.interrupt(ATTEMPTS, "nonce");
+    conn.keep_alive_while(NEVER, async |watch| until("the loss", || watch.is_lost()).await).await;
+    delaying.resume();
+    wait_until("the session to be gone", || !is_alive(session));
+    conn.batch_execute("COMMIT").await.expect_err("the transaction was rolled back");
+}
+
+/// Checks a limit that `docs/guarantees.md` states.
+#[tokio::test]
+async fn a_write_after_a_cancellation_can_take_an_unread_response_for_its_own_success() {
+    let (name, mut conn) = (unique_name("unread"), connect_to(server().tcp_url()).await);
+    conn.set_prepared_statement_cache_size(CacheSize::Disabled);
+    let (table, session, busy) = (table(&mut conn).await, id(&mut conn).await, unique_name("busy"));
+    let (elsewhere, wait) = (hold_elsewhere(&busy), format!("DO GET_LOCK('{busy}', {})", NEVER.as_secs()));
+    let section = conn.with_named_lock(&*name, AMPLE_TIME, async |conn| conn.batch_execute(&wait).await);
+    let waits = format!("SELECT COUNT(*) AS number FROM {} WHERE INFO LIKE 'DO GET_LOCK(_{busy}%'", process_list());
+    drop_when(section, "the statement runs", || common::number(&mut common::connect(), &waits) == Some(1)).await;
+    drop(elsewhere);
+    wait_until("the session to be gone", || !is_alive(session));
+    assert_eq!(conn.batch_execute(&format!("INSERT INTO {table} VALUES (1)")).await, Ok(()));
+    assert_eq!(number(&mut connect().await, &format!("SELECT COUNT(*) AS number FROM {table}")).await, 0);
 }
