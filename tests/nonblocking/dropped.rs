@@ -34,11 +34,14 @@ async fn assert_broken<C: NamedLockConnection<Db>>(conn: &mut C, name: &str) {
 }
 
 async fn drop_in_the_closure<C: NamedLockConnection<Db>>(conn: &mut C, name: &str) {
+    let has_begun = OnceLock::new();
     let section = conn.with_named_lock(name, AMPLE_TIME, async |_| {
+        has_begun.set(()).unwrap();
         tokio::time::sleep(LONG).await;
         Ok::<_, NamedLockError>(())
     });
-    drop_when(section, "the lock is held", || holder(name).is_some()).await;
+    // The server shows the lock as held even before the section has read the response to its acquire.
+    drop_when(section, "the closure has begun", || has_begun.get().is_some() && holder(name).is_some()).await;
 }
 
 async fn drop_while_waiting<C: NamedLockConnection<Db>>(conn: &mut C, name: &str) {
