@@ -13,7 +13,6 @@ use crate::{
 pub const RAW_BEGINS: [&str; 2] = ["BEGIN", "SET autocommit = 0"];
 
 /// An empty table for one test, into which a transaction inserts a row.
-#[derive(Clone)]
 pub struct Unfinished {
     /// The TCP URL of the table's server.
     pub url: String,
@@ -33,7 +32,7 @@ impl Unfinished {
 
     /// Returns the statement that inserts the row.
     pub fn insert(&self) -> String {
-        format!("INSERT INTO test.{} VALUES (1)", self.table)
+        format!("INSERT INTO {} VALUES (1)", self.table)
     }
 
     /// Waits until the transaction has ended, and returns how many rows it has stored. Panics if the transaction is
