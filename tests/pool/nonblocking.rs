@@ -259,20 +259,22 @@ async fn run_each_kind_of_section<P: ConnectionPool<Db>>(pool: P) {
     names.iter().for_each(|name| assert_free(name));
 }
 
+/// Spawns a section whose closure executes `sql` and then panics, and asserts that the task has panicked.
+async fn execute_and_panic<P: ConnectionPool<Db>>(locks: NamedLockPool<P, Db>, name: String, sql: String) {
+    let panics = tokio::spawn(async move {
+        let work = async |conn: &mut P::Connection| -> QueryResult<()> {
+            conn.batch_execute(&sql).await?;
+            panic_on_purpose()
+        };
+        locks.with_named_lock(&*name, AMPLE_TIME, work).await
+    });
+    assert!(panics.await.unwrap_err().is_panic());
+}
+
 async fn panic_in_a_raw_transaction<P: ConnectionPool<Db>>(pool: P) {
     let (name, table, locks) = (unique_name("raw_panic"), unique_name("raw_panic"), NamedLockPool::new(pool));
     connect().batch_execute(&format!("CREATE TABLE {table} (a INT) ENGINE = InnoDB")).unwrap();
-    let panics = tokio::spawn({
-        let (name, locks, insert) = (name.clone(), locks.clone(), format!("BEGIN; INSERT INTO {table} VALUES (1)"));
-        async move {
-            let work = async |conn: &mut P::Connection| -> QueryResult<()> {
-                conn.batch_execute(&insert).await?;
-                panic_on_purpose()
-            };
-            locks.with_named_lock(&*name, AMPLE_TIME, work).await
-        }
-    });
-    assert!(panics.await.unwrap_err().is_panic());
+    execute_and_panic(locks.clone(), name.clone(), format!("BEGIN; INSERT INTO {table} VALUES (1)")).await;
     assert_free(&name);
     // `FOR UPDATE` would block if the inserted row were still locked. So this also checks that the transaction has
     // ended before the pool's next checkout.
@@ -286,17 +288,7 @@ async fn panic_in_a_raw_transaction<P: ConnectionPool<Db>>(pool: P) {
 async fn panic_in_an_xa_transaction<P: ConnectionPool<Db>>(pool: P) {
     let (name, table, locks) = (unique_name("xa_panic"), Unfinished::on(server()), NamedLockPool::new(pool));
     let session = locks.with_named_lock(&*name, AMPLE_TIME, async |conn| QueryResult::Ok(id(conn).await)).await;
-    let panics = tokio::spawn({
-        let (name, locks, insert) = (name.clone(), locks.clone(), format!("XA START '{name}'; {}", table.insert()));
-        async move {
-            let work = async |conn: &mut P::Connection| -> QueryResult<()> {
-                conn.batch_execute(&insert).await?;
-                panic_on_purpose()
-            };
-            locks.with_named_lock(&*name, AMPLE_TIME, work).await
-        }
-    });
-    assert!(panics.await.unwrap_err().is_panic());
+    execute_and_panic(locks.clone(), name.clone(), format!("XA START '{name}'; {}", table.insert())).await;
     let session = session.unwrap();
     until("the session to be gone", || !is_alive(session)).await;
     assert_eq!(table.stored(), 0);
