@@ -45,11 +45,11 @@ pub(crate) trait Handle {
     /// Closes the socket if possible, and otherwise asks the server to kill the session.
     ///
     /// The kill is a weaker fallback, which is needed if no statement is prepared. Its statement can't be sent while
-    /// rows are arriving. The server does not read the statement while the session waits for a lock, and refuses it
-    /// inside an XA transaction.
+    /// rows are arriving. The server does not read the statement while the session waits for a lock. MariaDB refuses
+    /// the statement inside an XA transaction, and so does Galera if it has an abort to report.
     fn close_or_kill(&mut self) {
         self.close_socket();
-        let _ = poll_once(unconstrained(self.conn().batch_execute(&KillOwn::ByRollback.async_sql())));
+        let _ = poll_once(unconstrained(self.conn().batch_execute(&KillOwn::WithoutCommit.async_sql())));
     }
 }
 

@@ -10,13 +10,14 @@ use crate::statement::session::{ExpireOwn, KillOwn};
 /// Failures are not reported, because if the connection is gone, its session has ended or soon will.
 pub(crate) async fn kill_own<D: Driver<C>, C>(conn: &mut C) {
     D::mark_broken(conn);
-    // `KILL QUERY` may interrupt the rollback. We can't detect the interruption, because on Galera, a successful
-    // rollback gets an error too. We therefore send the rollback several times. Once the connection is gone, the
+    // `KILL QUERY` may interrupt the statement. We can't detect the interruption, because on MySQL and on Galera, a
+    // successful attempt gets an error too. We therefore make several attempts. Once the connection is gone, the
     // remaining statements send nothing.
     let mut pauses = pauses();
-    while D::kill_own(conn, KillOwn::ByRollback).await {
+    while D::kill_own(conn, KillOwn::WithoutCommit).await {
         let Some(pause) = pauses.next() else {
-            // Send `KILL` only now, because on Galera, it would commit the transaction after an interrupted rollback.
+            // MariaDB gets a `KILL` only now, because on Galera, a `KILL` would commit the transaction after an
+            // interrupted rollback.
             if D::kill_own(conn, KillOwn::ByKill).await {
                 let _ = D::execute(conn, ExpireOwn).await;
             }

@@ -94,17 +94,24 @@ where
 /// account's `MAX_QUERIES_PER_HOUR`, and a prepared statement towards `max_prepared_stmt_count`.
 #[derive(Clone, Copy)]
 pub(crate) enum KillOwn {
-    /// Rolls back the open transaction and ends the session. The server refuses this inside an XA transaction.
-    ByRollback,
-    /// Sends `KILL`, which also works inside an XA transaction. Galera commits the open transaction before it executes
-    /// a `KILL`, so use this only as a last resort.
+    /// Ends the session without committing its open transaction.
+    ///
+    /// MariaDB executes a rollback that ends the session, because Galera commits the open transaction before it
+    /// executes a `KILL`. MariaDB refuses that rollback inside an XA transaction.
+    ///
+    /// MySQL executes a `KILL`, because Group Replication can hold back a rollback on a member that lags or has no
+    /// majority.
+    WithoutCommit,
+    /// Sends `KILL` to either server, which also works inside an XA transaction. On Galera, this commits the open
+    /// transaction, so use it only as a last resort.
     ByKill,
 }
 
 impl KillOwn {
     pub(crate) fn sql(self) -> String {
         match self {
-            Self::ByRollback => "ROLLBACK AND NO CHAIN RELEASE".to_owned(),
+            // Only MariaDB reads `/*M! */`, and only MySQL `/*!50700 */`.
+            Self::WithoutCommit => format!("/*M! ROLLBACK AND NO CHAIN RELEASE */ /*!50700 {} */", Self::ByKill.sql()),
             Self::ByKill => {
                 // Find the session's id by acquiring a lock with a unique name and reading the lock's holder.
                 // `CONNECTION_ID()` could name an unrelated session, because it returns `pseudo_thread_id`, which
@@ -117,13 +124,13 @@ impl KillOwn {
 
     /// Returns the SQL to send as text on an async connection, where the response may stay unread.
     ///
-    /// The connection's next statement would take the rollback's OK for its own success. A comment after a semicolon
-    /// makes the server announce a further result, which never arrives, so that the next statement fails instead. MySQL
-    /// Router's `connection_sharing` would refuse a real second statement.
+    /// MariaDB responds to its rollback with OK, which the connection's next statement would take for its own success.
+    /// A comment after a semicolon makes the server announce a further result, which never arrives, so that the next
+    /// statement fails instead. MySQL Router's `connection_sharing` would refuse a real second statement.
     #[cfg(feature = "async")]
     pub(crate) fn async_sql(self) -> String {
         match self {
-            Self::ByRollback => self.sql() + "; /* the session ends here */",
+            Self::WithoutCommit => self.sql() + "; /* the session ends here */",
             Self::ByKill => self.sql(),
         }
     }
@@ -334,7 +341,7 @@ impl Statement for ReleaseAllLocks {
 }
 
 /// Rolls back the open transaction. The options override `completion_type`, which could make a bare `ROLLBACK` begin
-/// another transaction or end the session. MySQL can't prepare this statement, so send it as text.
+/// another transaction or end the session. The crate sends this statement as text.
 pub(crate) const ROLLBACK: &str = "ROLLBACK AND NO CHAIN NO RELEASE";
 
 /// Two statements that store the number of errors and the first error's code in session variables. The count is needed

@@ -116,9 +116,10 @@ mod router {
     }
 }
 
-/// Checks a limit that `docs/async.md` states. XA refuses the statement with which the crate ends the session.
+/// On MariaDB, this checks a limit that `docs/async.md` states. XA refuses the rollback with which the crate ends the
+/// session there, so the lock stays held until the connection is dropped.
 #[tokio::test]
-async fn without_a_statement_cache_a_section_dropped_inside_xa_keeps_its_lock_until_the_connection_is_dropped() {
+async fn without_a_statement_cache_a_section_dropped_inside_xa_frees_its_lock_on_mysql_but_not_on_mariadb() {
     let (name, mut conn, is_inside) = (unique_name("xa"), connect().await, OnceLock::new());
     conn.set_prepared_statement_cache_size(CacheSize::Disabled);
     let session = id(&mut conn).await;
@@ -128,9 +129,11 @@ async fn without_a_statement_cache_a_section_dropped_inside_xa_keeps_its_lock_un
         std::future::pending().await
     });
     drop_when(section, "the transaction has begun", || is_inside.get().is_some()).await;
-    conn.batch_execute("DO 0").await.expect_err("it reads the server's refusal");
-    assert_eq!(holder(&name), Some(session));
-    drop(conn);
+    if !common::is_mysql() {
+        conn.batch_execute("DO 0").await.expect_err("it reads the server's refusal");
+        assert_eq!(holder(&name), Some(session));
+        drop(conn);
+    }
     until("the lock to be free", || holder(&name).is_none()).await;
 }
 

@@ -176,3 +176,29 @@ async fn a_write_after_a_cancellation_can_take_an_unread_response_for_its_own_su
     assert_eq!(conn.batch_execute(&format!("INSERT INTO {table} VALUES (1)")).await, Ok(()));
     assert_eq!(number(&mut connect().await, &format!("SELECT COUNT(*) AS number FROM {table}")).await, 0);
 }
+
+/// The test waits for the time limit of a statement, so CI skips this module (see `release_tests` in
+/// `tests/suites.sh`).
+mod special_servers {
+    use super::*;
+
+    /// On MariaDB, this checks a limit that `docs/guarantees.md` states. If the server refuses the kill as text, the
+    /// crate prepares it, and a prepared statement can't announce a further result. MySQL responds with an error.
+    #[tokio::test]
+    async fn on_mariadb_but_not_on_mysql_a_write_takes_the_late_response_to_a_prepared_kill_for_its_own_success() {
+        let delaying = InterruptingProxy::to(server().tcp_url());
+        let refusing_text = InterruptingProxy::to(delaying.url());
+        let failing_pings = InterruptingProxy::to(refusing_text.url());
+        let mut conn = connect_to(failing_pings.url()).await;
+        let (table, session) = (table(&mut conn).await, id(&mut conn).await);
+        delaying.withhold_next(KILL_BY_ROLLBACK);
+        refusing_text.interrupt(1, KILL_BY_ROLLBACK);
+        failing_pings.interrupt(ATTEMPTS, "nonce");
+        conn.keep_alive_while(NEVER, async |watch| until("the loss", || watch.is_lost()).await).await;
+        delaying.resume();
+        wait_until("the session to be gone", || !is_alive(session));
+        let written = conn.batch_execute(&format!("INSERT INTO {table} VALUES (1)")).await;
+        assert_eq!(written.is_ok(), !common::is_mysql(), "{written:?}");
+        assert_eq!(number(&mut connect().await, &format!("SELECT COUNT(*) AS number FROM {table}")).await, 0);
+    }
+}

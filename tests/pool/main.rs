@@ -1,6 +1,7 @@
 //! Tests `NamedLockPool` against a real server. Select the server with `TEST_SERVER=mariadb` (the default),
 //! `TEST_SERVER=mysql` or `DATABASE_URL`.
 
+mod clusters;
 mod events;
 mod fixture;
 mod group_confirmation;

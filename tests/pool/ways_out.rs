@@ -135,7 +135,7 @@ fn a_raw_transaction_open_at_a_panic_is_not_committed_by_the_next_user_of_the_po
     assert_eq!(number(&mut connect(), &format!("SELECT COUNT(*) AS number FROM {table}")), Some(0));
 }
 
-/// Inside an XA transaction, the server refuses the `ROLLBACK` with which the crate normally ends a session. The pool
+/// Inside an XA transaction, MariaDB refuses the `ROLLBACK` with which the crate normally ends a session. The pool
 /// ignores the mark as broken, so it does not close the connection either.
 #[test]
 fn after_a_panic_inside_an_xa_transaction_the_session_ends() {

@@ -192,7 +192,7 @@ impl Instrumentation for Observer {
                     self.killed = true;
                     Message::GivenUp(GivenUp { connection: self.connection, free_after: Duration::ZERO }).send();
                 }
-                if text.starts_with(KILL_BY_ROLLBACK) && !record_if_dropping(self.connection) && !self.killed {
+                if text.contains(KILL_BY_ROLLBACK) && !record_if_dropping(self.connection) && !self.killed {
                     self.report_self_kill();
                 }
                 self.sent(text);

@@ -35,7 +35,8 @@ const INTERRUPTED: &str =
 /// How many times diesel-named-lock tries an interrupted statement before it returns the error.
 pub const ATTEMPTS: u32 = 20;
 
-/// The statement with which diesel-named-lock kills its own session.
+/// The statement with which diesel-named-lock kills its own session on MariaDB. The crate sends this text to MySQL too,
+/// in a comment that MySQL ignores, so the text identifies the kill on both servers.
 pub const KILL_BY_ROLLBACK: &str = "ROLLBACK AND NO CHAIN RELEASE";
 
 /// A TCP proxy that interrupts commands as `KILL QUERY` would.
@@ -142,8 +143,13 @@ impl InterruptingProxy {
 
     /// Waits for the next command whose SQL contains `sql`, and holds it back until [`resume`](Self::resume) is called.
     pub fn withhold(&self, sql: &str) {
-        self.start(1, sql, Effect::IsWithheld);
+        self.withhold_next(sql);
         wait_until("a command to be withheld", || self.interrupted() > 0);
+    }
+
+    /// Like [`withhold`](Self::withhold), but returns without waiting for the command.
+    pub fn withhold_next(&self, sql: &str) {
+        self.start(1, sql, Effect::IsWithheld);
     }
 
     /// Lets the withheld command reach the server.
