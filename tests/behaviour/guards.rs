@@ -17,7 +17,7 @@ use diesel::{
 use diesel_named_lock::{ConnectionId, GuardError, LockName, NamedLock, NamedLockError, NamedLockExt, NamedLockGuard};
 use log::Level;
 
-use testkit::{backend::Db, backend::DbConnection, common::*, logged::logged};
+use testkit::{backend::Db, backend::DbConnection, common::*, logged::logged, unfinished::Unfinished};
 
 use testkit::round_trips::{statement_counts, warm_up};
 
@@ -78,6 +78,46 @@ fn a_lock_is_free_after_a_panic_that_drops_its_guard() {
     assert_eq!(unwound.unwrap_err().downcast_ref(), Some(&"on purpose"), "the panic is resumed unchanged");
     assert_free(&name);
     assert_healthy(&pool, &name);
+}
+
+/// Checks a limit that `docs/guards.md` states.
+#[test]
+fn after_a_caught_panic_in_a_transaction_the_next_one_returns_ok_but_is_not_stored_as_with_diesel_alone() {
+    let (table, name) = (Unfinished::on(server()), unique_name("guard_caught"));
+    let panics = |_: &mut DbConnection| -> QueryResult<()> { panic_on_purpose() };
+    let insert = |conn: &mut DbConnection| conn.batch_execute(&table.insert());
+
+    let mut alone = connect();
+    catch_unwind(AssertUnwindSafe(|| alone.transaction(panics))).unwrap_err();
+    alone.transaction(insert).unwrap();
+    drop(alone);
+    assert_eq!(table.stored(), 0, "Diesel alone");
+
+    let mut guard = lock(&name).acquire(connect()).unwrap();
+    catch_unwind(AssertUnwindSafe(|| guard.transaction(panics))).unwrap_err();
+    guard.transaction(insert).unwrap();
+    let GuardError { error, .. } = guard.release().map(drop).unwrap_err();
+    assert!(matches!(error, NamedLockError::TransactionLeftOpen { .. }), "{error:?}");
+    assert_eq!(table.stored(), 0);
+}
+
+/// Checks the advice in `docs/guards.md`.
+#[test]
+fn after_a_caught_panic_a_new_guard_or_a_new_section_stores_its_transaction() {
+    let (pool, lock) = (pool_of_one(), lock(&unique_name("guard_anew")));
+    let panics = |_: &mut PooledConnection<Manager>| -> QueryResult<()> { panic_on_purpose() };
+    let tables = [(); 2].map(|()| Unfinished::on(server()));
+
+    let mut guard = lock.acquire(pool.get().unwrap()).unwrap();
+    catch_unwind(AssertUnwindSafe(|| guard.transaction(panics))).unwrap_err();
+    drop(guard);
+    let mut guard = lock.acquire(pool.get().unwrap()).unwrap();
+    guard.transaction(|conn| conn.batch_execute(&tables[0].insert())).unwrap();
+
+    let mut conn = guard.release().unwrap();
+    catch_unwind(AssertUnwindSafe(|| lock.run_transaction(&mut conn, panics))).unwrap_err();
+    lock.run_transaction(&mut conn, |conn| conn.batch_execute(&tables[1].insert())).unwrap();
+    assert_eq!(tables.map(|table| table.stored()), [1, 1]);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::{mem, time::Duration};
 
 use diesel::{QueryResult, result::Error, sql_query};
-use diesel_async::{RunQueryDsl, pooled_connection::bb8::Pool};
+use diesel_async::{RunQueryDsl, SimpleAsyncConnection, pooled_connection::bb8::Pool};
 use diesel_named_lock::{
     GuardError, NamedLockError,
     nonblocking::{NamedLock, NamedLockExt, OwnedConnection},
@@ -11,10 +11,11 @@ use diesel_named_lock::{
 use testkit::{
     backend::Db,
     common::{
-        AMPLE_TIME, assert_free, assert_free_soon, hold_elsewhere, holder, is_alive, is_in_state, kill, server,
-        unique_name, wait_until,
+        AMPLE_TIME, assert_free, assert_free_soon, hold_elsewhere, holder, is_alive, is_in_state, kill,
+        panic_on_purpose, server, unique_name, wait_until,
     },
-    nonblocking::{LONG, Manager, bb8_of, begin, connect, deadpool_of, drop_when, id, number, table},
+    nonblocking::{LONG, Manager, bb8_of, begin, connect, deadpool_of, drop_when, id, number, panics, table},
+    unfinished::Unfinished,
 };
 use tokio::runtime::Runtime;
 
@@ -137,6 +138,36 @@ async fn a_leaked_guard_keeps_its_lock_and_its_connection_never_returns_to_the_p
     assert!(second.is_err(), "its connection stays out");
     assert_eq!(holder(&name), Some(id));
     kill(id);
+}
+
+/// Checks a limit that `docs/guards.md` states.
+#[tokio::test]
+async fn after_a_caught_panic_in_a_transaction_the_next_one_returns_ok_but_is_not_stored() {
+    let table = Unfinished::on(server());
+    let mut guard = NamedLock::new(unique_name("caught")).unwrap().acquire(connect().await).await.unwrap();
+    assert!(panics(guard.transaction(async |_| -> QueryResult<()> { panic_on_purpose() })).await);
+    guard.transaction(async |conn| conn.batch_execute(&table.insert()).await).await.unwrap();
+    let GuardError { error, .. } = guard.release().await.map(drop).unwrap_err();
+    assert!(matches!(error, NamedLockError::TransactionLeftOpen { .. }), "{error:?}");
+    assert_eq!(table.stored(), 0);
+}
+
+/// Checks the advice in `docs/guards.md`.
+#[tokio::test]
+async fn after_a_caught_panic_a_new_guard_or_a_new_section_stores_its_transaction() {
+    let (pool, lock) = (bb8_of(1).await, NamedLock::new(unique_name("anew")).unwrap().timeout(AMPLE_TIME));
+    let tables = [(); 2].map(|()| Unfinished::on(server()));
+
+    let mut guard = lock.acquire(pool.get_owned().await.unwrap()).await.unwrap();
+    assert!(panics(guard.transaction(async |_| -> QueryResult<()> { panic_on_purpose() })).await);
+    drop(guard);
+    let mut guard = lock.acquire(pool.get_owned().await.unwrap()).await.unwrap();
+    guard.transaction(async |conn| conn.batch_execute(&tables[0].insert()).await).await.unwrap();
+
+    let mut conn = guard.release().await.unwrap();
+    assert!(panics(lock.run_transaction(&mut conn, async |_| -> QueryResult<()> { panic_on_purpose() })).await);
+    lock.run_transaction(&mut conn, async |conn| conn.batch_execute(&tables[1].insert()).await).await.unwrap();
+    assert_eq!(tables.map(|table| table.stored()), [1, 1]);
 }
 
 /// bb8 spawns a task to replace a closed connection, and spawning needs a runtime.

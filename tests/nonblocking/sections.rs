@@ -2,7 +2,6 @@
 
 use std::{
     future::{Ready, poll_fn},
-    panic::{AssertUnwindSafe, catch_unwind},
     pin::pin,
     sync::atomic::{AtomicBool, Ordering},
     task::Poll,
@@ -21,7 +20,7 @@ use testkit::{
         AMPLE_TIME, PATIENCE, assert_free, assert_free_soon, hold_elsewhere, holder, is_alive, kill, panic_on_purpose,
         unique_name,
     },
-    nonblocking::{bb8_of, begin, connect, deadpool_of, id, number, until},
+    nonblocking::{bb8_of, begin, connect, deadpool_of, id, number, panics, until},
 };
 
 #[tokio::test]
@@ -280,14 +279,7 @@ fn panics_before_its_future<C>(_: &mut C) -> Ready<QueryResult<()>> {
 async fn a_panic_before_the_closure_returns_its_future_releases_the_lock_and_keeps_the_session() {
     let (name, mut conn) = (unique_name("called"), connect().await);
     let before = id(&mut conn).await;
-    {
-        let mut section = pin!(conn.with_named_lock(&*name, AMPLE_TIME, panics_before_its_future));
-        let panicked = poll_fn(|cx| match catch_unwind(AssertUnwindSafe(|| section.as_mut().poll(cx))) {
-            Ok(poll) => poll.map(|_| false),
-            Err(_) => Poll::Ready(true),
-        });
-        assert!(panicked.await);
-    }
+    assert!(panics(conn.with_named_lock(&*name, AMPLE_TIME, panics_before_its_future)).await);
     assert_free(&name);
     let after = conn.with_named_lock(&*name, AMPLE_TIME, async |conn| Ok::<_, NamedLockError>(id(conn).await)).await;
     assert_eq!(after.unwrap(), before);

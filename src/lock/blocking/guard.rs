@@ -146,6 +146,9 @@ impl<C: AnyConnection> NamedLockGuard<C> {
     /// With [your own `Instrumentation`](crate::docs::transactions#with-your-own-instrumentation), the crate can't see
     /// that a query has failed directly on the guard, so clear the cache yourself before that query runs again.
     ///
+    /// If you catch a panic of `work`, [drop the guard](crate::docs::guards#when-a-guard-is-dropped). The transaction
+    /// stays open after the panic, so the guard's next `transaction` would return `Ok` without being stored.
+    ///
     /// # Errors
     ///
     /// Returns the error of `work`, and Diesel's own errors from `BEGIN`, `COMMIT` and `ROLLBACK TO SAVEPOINT`.

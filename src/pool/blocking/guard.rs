@@ -109,6 +109,9 @@ where
 
     /// Runs `work` inside a transaction: see [`NamedLockGuard::transaction`](crate::NamedLockGuard::transaction).
     ///
+    /// If you catch a panic of `work`, [drop the guard](crate::docs::guards#when-a-guard-is-dropped). The transaction
+    /// stays open after the panic, so the guard's next `transaction` would return `Ok` without being stored.
+    ///
     /// # Errors
     ///
     /// Returns the error of `work`, and Diesel's own errors from `BEGIN`, `COMMIT` and `ROLLBACK TO SAVEPOINT`.

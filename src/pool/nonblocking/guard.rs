@@ -74,6 +74,9 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledGuard<P, DB> {
     ///
     /// If the future is dropped, the connection is marked as broken.
     ///
+    /// If you catch a panic of `work`, [drop the guard](crate::docs::guards#when-a-guard-is-dropped). The transaction
+    /// stays open after the panic, so the guard's next `transaction` would return `Ok` without being stored.
+    ///
     /// # Errors
     ///
     /// Returns the error of `work`, and Diesel's own errors from `BEGIN`, `COMMIT` and `ROLLBACK TO SAVEPOINT`.

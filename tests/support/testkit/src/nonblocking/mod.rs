@@ -3,7 +3,13 @@
 
 pub mod polling;
 
-use std::time::Duration;
+use std::{
+    future::poll_fn,
+    panic::{AssertUnwindSafe, catch_unwind},
+    pin::pin,
+    task::Poll,
+    time::Duration,
+};
 
 use diesel::{QueryResult, QueryableByName, sql_query, sql_types::BigInt};
 use diesel_async::{
@@ -64,6 +70,16 @@ pub async fn drop_when<F: Future>(future: F, what: &str, condition: impl Fn() ->
         _ = future => panic!("it ended before {what}"),
         met = timeout(PATIENCE, met) => met.unwrap_or_else(|_| panic!("waited {PATIENCE:?} in vain for {what}")),
     }
+}
+
+/// Runs `future`, and returns whether it has panicked. The panic is caught.
+pub async fn panics(future: impl Future) -> bool {
+    let mut future = pin!(future);
+    poll_fn(|cx| match catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(cx))) {
+        Ok(poll) => poll.map(|_| false),
+        Err(_) => Poll::Ready(true),
+    })
+    .await
 }
 
 /// Begins a transaction, or a savepoint inside one, and leaves it open.
