@@ -10,10 +10,10 @@ use diesel_named_lock::{
     nonblocking::{NamedLock, NamedLockExt, job::SingletonJob},
 };
 use testkit::{
-    aborts::has_galera,
+    aborts::{Aborter, has_galera},
     backend::AsyncDbConnection,
     clusters::galera::shared_node,
-    common::{AMPLE_TIME, panic_on_purpose, unique_name},
+    common::{AMPLE_TIME, PATIENCE, get_lock, panic_on_purpose, unique_name},
     nonblocking::{
         Manager, begin, drop_when,
         polling::{connect_for_polling, connect_to, poll_at_most},
@@ -135,6 +135,29 @@ async fn a_job_that_is_dropped_while_it_looks_up_its_database_stores_nothing() {
     let job = SingletonJob::new(unique_name("first")).unwrap().per_database();
     assert!(poll_at_most(1, job.run(&mut conn, async |_| Ok::<_, JobError>(()))).await.is_none());
     assert_eq!(table.stored(), 0);
+}
+
+/// Checks a limit that `docs/async.md` states. Galera reports the abort instead of executing the statement with which
+/// the crate ends the session.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn without_a_statement_cache_a_section_cancelled_after_an_abort_keeps_its_lock_until_its_connection_is_dropped() {
+    if !has_galera() {
+        return;
+    }
+    let (aborter, name) = (Aborter::with_alter(), unique_name("aborted"));
+    let mut conn = connect_to(&aborter.url).await;
+    conn.set_prepared_statement_cache_size(CacheSize::Disabled);
+    let section = conn.with_named_lock_transaction(&*name, AMPLE_TIME, async |conn| -> QueryResult<()> {
+        conn.batch_execute(&aborter.last_write()).await?;
+        aborter.abort();
+        pending().await
+    });
+    drop_when(section, "the transaction is aborted", || aborter.has_aborted()).await;
+    conn.batch_execute("DO 0").await.expect_err("it reads the abort");
+    assert_eq!(get_lock(&mut aborter.connect(), &name, 0), Some(0));
+    drop(conn);
+    assert_eq!(get_lock(&mut aborter.connect(), &name, PATIENCE.as_secs() as u32), Some(1));
+    assert_eq!(aborter.take_stored(), 0);
 }
 
 mod special_servers {
