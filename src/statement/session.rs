@@ -110,7 +110,8 @@ pub(crate) enum KillOwn {
 impl KillOwn {
     pub(crate) fn sql(self) -> String {
         match self {
-            // Only MariaDB reads `/*M! */`, and only MySQL `/*!50700 */`.
+            // Only MariaDB reads `/*M! */`, and only MySQL `/*!50700 */`. MariaDB would also read the second comment if
+            // its version number were lower.
             Self::WithoutCommit => format!("/*M! ROLLBACK AND NO CHAIN RELEASE */ /*!50700 {} */", Self::ByKill.sql()),
             Self::ByKill => {
                 // Find the session's id by acquiring a lock with a unique name and reading the lock's holder.
@@ -124,9 +125,9 @@ impl KillOwn {
 
     /// Returns the SQL to send as text on an async connection, where the response may stay unread.
     ///
-    /// MariaDB responds to its rollback with OK, which the connection's next statement would take for its own success.
-    /// A comment after a semicolon makes the server announce a further result, which never arrives, so that the next
-    /// statement fails instead. MySQL Router's `connection_sharing` would refuse a real second statement.
+    /// MariaDB without Galera responds to its rollback with OK, which the connection's next statement would take for
+    /// its own success. A comment after a semicolon makes the server announce a further result, which never arrives, so
+    /// that the next statement fails instead. MySQL Router's `connection_sharing` would refuse a real second statement.
     #[cfg(feature = "async")]
     pub(crate) fn async_sql(self) -> String {
         match self {
