@@ -21,7 +21,7 @@ use testkit::{
     hooks::before_each_statement,
     nonblocking::{
         LONG, Number, bb8_of, begin, connect, deadpool_of, drop_when, id, number,
-        polling::{connect_for_polling, connect_to, is_marked_broken, poll_at_most},
+        polling::{assert_kill_was_refused, connect_for_polling, connect_to, is_marked_broken, poll_at_most},
         table, until,
     },
 };
@@ -130,7 +130,7 @@ async fn without_a_statement_cache_a_section_dropped_inside_xa_frees_its_lock_on
     });
     drop_when(section, "the transaction has begun", || is_inside.get().is_some()).await;
     if !common::is_mysql() {
-        conn.batch_execute("DO 0").await.expect_err("it reads the server's refusal");
+        assert_kill_was_refused(&mut conn).await;
         assert_eq!(holder(&name), Some(session));
         drop(conn);
     }

@@ -16,7 +16,7 @@ use testkit::{
     common::{AMPLE_TIME, PATIENCE, get_lock, panic_on_purpose, unique_name},
     nonblocking::{
         Manager, begin, drop_when,
-        polling::{connect_for_polling, connect_to, poll_at_most},
+        polling::{assert_kill_was_refused, connect_for_polling, connect_to, poll_at_most},
     },
     unfinished::{RAW_BEGINS, Unfinished},
 };
@@ -153,7 +153,7 @@ async fn without_a_statement_cache_a_section_cancelled_after_an_abort_keeps_its_
         pending().await
     });
     drop_when(section, "the transaction is aborted", || aborter.has_aborted()).await;
-    conn.batch_execute("DO 0").await.expect_err("it reads the abort");
+    assert_kill_was_refused(&mut conn).await;
     assert_eq!(get_lock(&mut aborter.connect(), &name, 0), Some(0));
     drop(conn);
     assert_eq!(get_lock(&mut aborter.connect(), &name, PATIENCE.as_secs() as u32), Some(1));

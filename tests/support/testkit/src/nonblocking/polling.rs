@@ -10,7 +10,7 @@ use std::{
     thread,
 };
 
-use diesel_async::{AsyncConnection, TransactionManager};
+use diesel_async::{AsyncConnection, SimpleAsyncConnection, TransactionManager};
 use url::Url;
 
 use crate::backend::AsyncDbConnection;
@@ -81,4 +81,13 @@ fn forward_slowly(mut from: TcpStream, mut to: TcpStream) {
         }
     }
     let _ = to.shutdown(Shutdown::Both);
+}
+
+/// Waits for the response to the statement with which a dropped section has tried to kill the session of `conn`, and
+/// asserts that the session still executes statements.
+pub async fn assert_kill_was_refused(conn: &mut AsyncDbConnection) {
+    // The crate polls its statement once, and that poll may already read the refusal. If it does not, this statement
+    // returns the refusal as its own error.
+    let _ = conn.batch_execute("DO 0").await;
+    conn.batch_execute("DO 0").await.expect("the session is still alive");
 }
