@@ -5,7 +5,7 @@
 # users, as the oldest Rust and cargo-semver-checks do.
 
 # The last release, with which this code must be compatible.
-baseline=6d76d9f
+baseline=eb375ee
 
 # Runs the command in the remaining arguments under the title $1. A failure is recorded for the final report, so that
 # the other checks still run.
