@@ -137,49 +137,84 @@ async fn a_plain_connection_works_again_when_its_server_is_writable_again() {
     conn.with_named_lock_transaction("section", AMPLE_TIME, |_| Outcome::Ok(())).unwrap();
 }
 
-/// `docs/deployments.md` recommends a checkout test that writes, so that a pool drops its connections to the old
-/// primary.
-#[tokio::test]
-async fn a_pool_whose_checkout_test_writes_moves_its_sections_to_the_new_primary() {
-    use diesel::r2d2::{Error, ManageConnection};
-    use diesel_async::{SimpleAsyncConnection, pooled_connection::*};
+/// Runs the recipes of "Pools after a demotion" in `docs/deployments.md`, whose checkout test is a write.
+mod checkout_test {
+    use std::time::Instant;
 
-    const TEST: &str = "UPDATE named_lock_fences SET token = token WHERE FALSE";
-    const WRITE: &str = "INSERT INTO named_lock_fences (name, token) VALUES (UUID(), 1)";
+    use diesel::{MysqlConnection, r2d2::ConnectionManager};
+    use diesel_async::{SimpleAsyncConnection, pooled_connection::bb8};
 
-    struct Writable(Manager);
+    use super::*;
 
-    impl ManageConnection for Writable {
-        type Connection = DbConnection;
-        type Error = Error;
-
-        fn connect(&self) -> Result<DbConnection, Error> {
-            self.0.connect()
-        }
-
-        fn is_valid(&self, conn: &mut DbConnection) -> Result<(), Error> {
-            diesel::RunQueryDsl::execute(diesel::sql_query(TEST), conn).map(drop).map_err(Error::QueryError)
-        }
-
-        fn has_broken(&self, conn: &mut DbConnection) -> bool {
-            self.0.has_broken(conn)
-        }
+    mod r2d2_recipe {
+        include!("../guides/copied/writable.rs");
     }
 
-    let pair = Pair::new();
-    let url = pair.url("test");
-    let (default, testing) = (default_r2d2(&url), r2d2::Pool::new(Writable(Manager::new(&url))).unwrap());
-    let mut config = ManagerConfig::<AsyncDbConnection>::default();
-    config.recycling_method = RecyclingMethod::CustomQuery(TEST.into());
-    let manager = AsyncDieselConnectionManager::new_with_config(url + "?prefer_socket=false", config);
-    let locks = nonblocking::pool::NamedLockPool::new(bb8::Pool::builder().build_unchecked(manager));
-    drop(locks.pool().get().await.unwrap());
-    pair.switch_over();
+    mod bb8_recipe {
+        include!("../guides/copied/async_writable.rs");
+    }
 
-    let write = |conn: &mut DbConnection| conn.with_named_lock("stock", AMPLE_TIME, |conn| conn.batch_execute(WRITE));
-    (0..20).for_each(|_| assert_read_only(write(&mut default.get().unwrap())));
-    write(&mut testing.get().unwrap()).unwrap();
-    locks.with_named_lock("stock", AMPLE_TIME, async |conn| conn.batch_execute(WRITE).await).await.unwrap();
+    const WRITE: &str = "INSERT INTO stock VALUES (1)";
+
+    /// Returns two servers that have the recipes' table, and a URL for the recipes' connection types.
+    fn shop() -> (Pair, String) {
+        let pair = Pair::new();
+        for server in &pair.servers {
+            connect_to(server).batch_execute("CREATE TABLE stock (amount INT)").unwrap();
+        }
+        let url = pair.url("test").replace("mariadb://", "mysql://") + "?prefer_socket=false";
+        (pair, url)
+    }
+
+    fn write(conn: &mut MysqlConnection) -> diesel::QueryResult<()> {
+        conn.with_named_lock("stock", AMPLE_TIME, |conn| conn.batch_execute(WRITE))
+    }
+
+    #[tokio::test]
+    async fn a_pool_whose_checkout_test_writes_moves_its_sections_to_the_new_primary() {
+        let (pair, url) = shop();
+        let default = r2d2::Pool::new(ConnectionManager::new(&url)).unwrap();
+        let testing = r2d2::Pool::new(r2d2_recipe::Writable(ConnectionManager::new(&url))).unwrap();
+        let pool = bb8::Pool::builder().build_unchecked(bb8_recipe::writable(&url));
+        let locks = nonblocking::pool::NamedLockPool::new(pool);
+        drop(locks.pool().get().await.unwrap());
+        pair.switch_over();
+
+        (0..20).for_each(|_| assert_read_only(write(&mut default.get().unwrap())));
+        write(&mut testing.get().unwrap()).unwrap();
+        locks.with_named_lock("stock", AMPLE_TIME, async |conn| conn.batch_execute(WRITE).await).await.unwrap();
+    }
+
+    /// Makes the server read-only, and checks that `checkout`, whose timeout must be one second, times out after it has
+    /// opened few connections.
+    async fn assert_times_out_without_a_flood(server: &Server, checkout: impl Future<Output = bool>) {
+        // The server numbers its connections consecutively.
+        let connections_so_far = || id(&mut connect_to(server));
+        set_read_only(server, true);
+        let (start, before) = (Instant::now(), connections_so_far());
+        assert!(!timeout(with_margin(1), checkout).await.expect("the checkout ends at its timeout"));
+        let opened = connections_so_far() - before;
+        // Each of r2d2's three threads can open ten connections a second.
+        assert!(opened as f64 <= 30.0 * start.elapsed().as_secs_f64() + 4.0, "{opened} in {:?}", start.elapsed());
+    }
+
+    #[tokio::test]
+    async fn on_a_read_only_server_a_checkout_of_r2d2_opens_few_connections_and_times_out() {
+        let (pair, url) = shop();
+        let pool = r2d2::Pool::new(r2d2_recipe::Writable(ConnectionManager::new(&url))).unwrap();
+        let clone = pool.clone();
+        let checkout = async { tokio::task::spawn_blocking(move || clone.get_timeout(SECOND).is_ok()).await.unwrap() };
+        assert_times_out_without_a_flood(&pair.servers[0], checkout).await;
+        set_read_only(&pair.servers[0], false);
+        write(&mut pool.get().unwrap()).unwrap();
+    }
+
+    #[tokio::test]
+    async fn on_a_read_only_server_a_checkout_of_bb8_opens_few_connections_and_times_out() {
+        let (pair, url) = shop();
+        let pool = bb8::Pool::builder().connection_timeout(SECOND).build_unchecked(bb8_recipe::writable(&url));
+        assert_times_out_without_a_flood(&pair.servers[0], async { pool.get().await.is_ok() }).await;
+    }
 }
 
 /// Simulates an Aurora failover, after which the former writer restarts with `innodb_read_only` on and `read_only` off.
