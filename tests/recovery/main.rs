@@ -9,4 +9,5 @@ mod namespaces;
 mod overload;
 #[cfg(feature = "quorum")]
 mod quorum;
+mod stalled_statements;
 mod stalls;

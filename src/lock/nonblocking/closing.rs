@@ -12,8 +12,8 @@ use std::{
 /// client of a waiting session is still connected.
 pub(super) const CLOSE_DETECTION_TIME: Duration = Duration::from_millis(1200);
 
-/// How many sessions a pool may have on the server beyond the pool's configured size. These extra sessions belong to
-/// connections that were just closed.
+/// How many sessions of cancelled waits a pool may have on the server beyond the pool's configured size. These extra
+/// sessions belong to connections that were just closed.
 const MAX_CLOSING: usize = 16;
 
 /// Tracks the sessions that may still exist on the server after their connections were closed. Those connections no
