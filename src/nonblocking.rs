@@ -4,6 +4,10 @@
 //! [`NamedLockExt`] and [`NamedLock`] are the async versions of the blocking items with the same names. Their methods
 //! have the same meaning, options and errors. In async code, import both from this module instead of the crate root.
 //!
+//! **Every async URL needs `prefer_socket=false`.** Otherwise the driver may switch to a Unix socket on your
+//! application's host, and so bypass a proxy or take the lock on another server. See [Setting up a
+//! pool](crate::docs::nonblocking#setting-up-a-pool).
+//!
 //! ```no_run
 //! use std::time::Duration;
 //!
@@ -12,7 +16,7 @@
 //! # async fn rebuild_index(_: &mut AsyncMysqlConnection) -> diesel::QueryResult<()> { todo!() }
 //!
 //! # async fn run() -> Result<(), Box<dyn std::error::Error>> {
-//! let mut conn = AsyncMysqlConnection::establish("mysql://app@127.0.0.1/shop").await?;
+//! let mut conn = AsyncMysqlConnection::establish("mysql://app@127.0.0.1/shop?prefer_socket=false").await?;
 //! conn.with_named_lock("search-index", Duration::from_secs(5), async |conn| rebuild_index(conn).await).await?;
 //! # Ok(())
 //! # }

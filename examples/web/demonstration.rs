@@ -14,6 +14,7 @@ use crate::{
     LOCK,
     clients::{self, Told},
     diesel_named_lock_sales as sales, diesel_named_lock_stock as stock,
+    service::without_socket_switch,
 };
 
 const STOCK: i32 = 1000;
@@ -22,7 +23,7 @@ const STOCK: i32 = 1000;
 pub async fn run() -> Result<(), Box<dyn Error>> {
     let server = Server::shared();
     println!("2 processes sell from one stock of {STOCK}, on a {} server, {}", server.product(), server.version());
-    let mut conn = AsyncMysqlConnection::establish(server.tcp_url()).await?;
+    let mut conn = AsyncMysqlConnection::establish(&without_socket_switch(server.tcp_url())).await?;
     conn.batch_execute(&format!(
         "DROP TABLE IF EXISTS diesel_named_lock_stock, diesel_named_lock_sales;
          CREATE TABLE diesel_named_lock_stock (id INT PRIMARY KEY, amount INT) ENGINE=InnoDB;

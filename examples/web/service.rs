@@ -18,9 +18,18 @@ use crate::{LOCK, diesel_named_lock_sales as sales, diesel_named_lock_stock as s
 
 type Locks = NamedLockPool<Pool<AsyncMysqlConnection>>;
 
+/// Adds `prefer_socket=false` to a URL. Without that parameter, the driver may switch to a Unix socket on this host,
+/// and so bypass a proxy or take the lock on another server.
+pub fn without_socket_switch(url: &str) -> String {
+    format!("{url}{}prefer_socket=false", if url.contains('?') { '&' } else { '?' })
+}
+
 pub async fn serve(url: &str) -> Result<(), Box<dyn Error>> {
-    let manager = AsyncDieselConnectionManager::<AsyncMysqlConnection>::new(url);
-    let locks = Locks::new(Pool::builder().max_size(4).build(manager).await?);
+    let manager = AsyncDieselConnectionManager::<AsyncMysqlConnection>::new(without_socket_switch(url));
+    let pool = Pool::builder().max_size(4).build(manager).await?;
+    // Fail now if the pool can't connect, for example with a wrong password. A checkout would report only a timeout.
+    pool.dedicated_connection().await?;
+    let locks = Locks::new(pool);
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     println!("{}", listener.local_addr()?.port());
     std::io::stdout().flush()?;

@@ -97,8 +97,9 @@ pub enum NamedLockError {
     /// A [`NamedLockPool`](crate::pool::NamedLockPool) could not check out a connection in time, so the lock was not
     /// requested. The closure has not run, and the section holds no lock.
     #[error(
-        "no connection for a section on named lock `{name}` within {waited:.3?}{}: {source}; if the server is up, \
-         make the pool larger, or hold its connections for less time",
+        "no connection for a section on named lock `{name}` within {waited:.3?}{}: {source}; first check that the pool \
+         can connect (with bb8, call `dedicated_connection`); if it can, make the pool larger, or hold its connections \
+         for less time",
         time_in_queue(*.in_queue)
     )]
     #[non_exhaustive]

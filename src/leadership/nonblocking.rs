@@ -41,7 +41,9 @@ type Connect<C> = dyn Fn() -> Pin<Box<dyn Future<Output = Result<C, BoxError>> +
 /// [`LeaderElection`](crate::leadership::LeaderElection).
 ///
 /// Run this function on every host, for example with `tokio::spawn`. It campaigns again after each outage, and returns
-/// only if it meets an error that retrying can't fix:
+/// only if it meets an error that retrying can't fix. The URL [needs
+/// `prefer_socket=false`](crate::docs::nonblocking#setting-up-a-pool), or each host may elect a leader on its own
+/// server:
 ///
 /// ```no_run
 /// # async fn run_due_jobs() {}

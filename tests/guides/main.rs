@@ -1,6 +1,7 @@
 //! Tests the code examples, SQL statements and grants from the guides against a real server.
 #![cfg(all(feature = "bb8", feature = "migrations"))]
 
+mod async_setup;
 mod copied;
 mod jobs;
 mod leader;

@@ -65,7 +65,7 @@ impl NamedLock {
     /// # async fn import_orders(_: &mut AsyncMysqlConnection) -> diesel::QueryResult<()> { todo!() }
     ///
     /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
-    /// let conn = AsyncMysqlConnection::establish("mysql://app@127.0.0.1/shop").await?;
+    /// let conn = AsyncMysqlConnection::establish("mysql://app@127.0.0.1/shop?prefer_socket=false").await?;
     /// let mut guard = NamedLock::new("import")?.acquire(conn).await?;
     /// import_orders(&mut *guard).await?;
     /// let conn = guard.release().await?;

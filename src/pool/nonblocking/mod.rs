@@ -42,6 +42,7 @@ use crate::{
 /// hand-offs, the timeout, and what the pool does not promise.
 ///
 /// Create one `NamedLockPool` for each connection pool in your process, and clone it as needed. Clones share the queue.
+/// [Setting up a pool](crate::docs::nonblocking#setting-up-a-pool) explains the URL, and what bb8 and deadpool need.
 ///
 /// ```no_run
 /// use std::time::Duration;
@@ -51,7 +52,8 @@ use crate::{
 /// # async fn rebuild_totals(_: &mut AsyncMysqlConnection) -> diesel::QueryResult<()> { todo!() }
 ///
 /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
-/// let manager = AsyncDieselConnectionManager::<AsyncMysqlConnection>::new("mysql://app@127.0.0.1/shop");
+/// let url = "mysql://app@127.0.0.1/shop?prefer_socket=false";
+/// let manager = AsyncDieselConnectionManager::<AsyncMysqlConnection>::new(url);
 /// let locks = NamedLockPool::new(Pool::builder(manager).build()?);
 /// locks.with_named_lock("shop:totals", Duration::from_secs(5), async |conn| rebuild_totals(conn).await).await?;
 /// # Ok(())

@@ -16,6 +16,7 @@ pub mod async_leader {
 pub mod bounded_run;
 pub mod clean_pool;
 pub mod committed;
+pub mod deadpool_pool;
 pub mod email;
 pub mod error_type;
 pub mod front_page {
@@ -188,6 +189,7 @@ fn each_copied_recipe_appears_verbatim_in_its_guide() {
         ("bounded_run", "docs/jobs.md"),
         ("clean_pool", "docs/pools.md"),
         ("committed", "docs/transactions.md"),
+        ("deadpool_pool", "docs/async.md"),
         ("email", "docs/names.md"),
         ("error_type", "docs/errors.md"),
         ("front_page", "src/lib.rs"),
