@@ -187,7 +187,8 @@ type Turn = line::Turn<LockName, Infallible>;
 /// static TOTALS: NamedLock = NamedLock::from_static("shop:totals");
 ///
 /// fn main() -> Result<(), Box<dyn std::error::Error>> {
-///     // Not `Pool::new`, which waits until the server responds. No idle connections, which r2d2 would try to make again and again.
+///     // Avoid `Pool::new`, which waits until the server responds. With `min_idle(Some(0))`, r2d2 opens no connections
+///     // in advance.
 ///     let pool = |url: &str| {
 ///         Pool::builder().min_idle(Some(0)).build_unchecked(ConnectionManager::<MysqlConnection>::new(url))
 ///     };
