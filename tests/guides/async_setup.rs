@@ -47,7 +47,7 @@ async fn the_manuals_urls_keep_a_session_on_tcp_whereas_a_bare_url_switches_to_t
 
 #[tokio::test]
 async fn if_bb8_cannot_log_in_the_error_advises_a_call_that_names_the_cause() {
-    let url = format!("{}?prefer_socket=false", server().tcp_url().replacen("://", "://nobody:wrong", 1));
+    let url = format!("{}?prefer_socket=false", server().tcp_url().replacen('@', ":wrong@", 1));
     let manager = AsyncDieselConnectionManager::<AsyncMysqlConnection>::new(url);
     let locks = NamedLockPool::new(bb8::Pool::builder().build(manager).await.expect("bb8 has not connected yet"));
 
