@@ -174,7 +174,7 @@ mod checkout_test {
     async fn a_pool_whose_checkout_test_writes_moves_its_sections_to_the_new_primary() {
         let (pair, url) = shop();
         let default = r2d2::Pool::new(ConnectionManager::new(&url)).unwrap();
-        let testing = r2d2::Pool::new(r2d2_recipe::Writable(ConnectionManager::new(&url))).unwrap();
+        let testing = r2d2::Pool::new(r2d2_recipe::Writable::new(&url)).unwrap();
         let pool = bb8::Pool::builder().build_unchecked(bb8_recipe::writable(&url));
         let locks = nonblocking::pool::NamedLockPool::new(pool);
         drop(locks.pool().get().await.unwrap());
@@ -201,7 +201,7 @@ mod checkout_test {
     #[tokio::test]
     async fn on_a_read_only_server_a_checkout_of_r2d2_opens_few_connections_and_times_out() {
         let (pair, url) = shop();
-        let pool = r2d2::Pool::new(r2d2_recipe::Writable(ConnectionManager::new(&url))).unwrap();
+        let pool = r2d2::Pool::new(r2d2_recipe::Writable::new(&url)).unwrap();
         let clone = pool.clone();
         let checkout = async { tokio::task::spawn_blocking(move || clone.get_timeout(SECOND).is_ok()).await.unwrap() };
         assert_times_out_without_a_flood(&pair.servers[0], checkout).await;

@@ -1,17 +1,37 @@
-use std::time::Duration;
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use diesel_async::{
-    AsyncConnection, AsyncMysqlConnection,
+    AsyncConnection, AsyncMysqlConnection, RunQueryDsl,
     pooled_connection::{AsyncDieselConnectionManager, ManagerConfig, RecyclingMethod},
 };
 
+const TEST: &str = "UPDATE stock SET amount = amount WHERE FALSE";
+
 /// `url` must have the parameter `prefer_socket=false`.
 pub fn writable(url: &str) -> AsyncDieselConnectionManager<AsyncMysqlConnection> {
-    let mut config = ManagerConfig::default();
-    config.recycling_method = RecyclingMethod::CustomQuery("UPDATE stock SET amount = amount WHERE FALSE".into());
-    config.custom_setup = Box::new(|url| {
+    let last_test_failed = Arc::new(AtomicBool::new(false));
+    let failed = last_test_failed.clone();
+    let mut config = ManagerConfig::<AsyncMysqlConnection>::default();
+    config.recycling_method = RecyclingMethod::CustomFunction(Box::new(move |conn| {
+        let failed = failed.clone();
         Box::pin(async move {
-            tokio::time::sleep(Duration::from_millis(100)).await;
+            let tested = diesel::sql_query(TEST).execute(conn).await;
+            failed.store(tested.is_err(), Ordering::Relaxed);
+            tested.map(drop)
+        })
+    }));
+    config.custom_setup = Box::new(move |url| {
+        let must_pause = AtomicBool::load(&last_test_failed, Ordering::Relaxed);
+        Box::pin(async move {
+            if must_pause {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
             AsyncMysqlConnection::establish(url).await
         })
     });
