@@ -142,7 +142,10 @@ mod checkout_test {
     use std::time::Instant;
 
     use diesel::{MysqlConnection, r2d2::ConnectionManager};
-    use diesel_async::{SimpleAsyncConnection, pooled_connection::bb8};
+    use diesel_async::{
+        SimpleAsyncConnection,
+        pooled_connection::{bb8, deadpool},
+    };
 
     use super::*;
 
@@ -150,7 +153,7 @@ mod checkout_test {
         include!("../guides/copied/writable.rs");
     }
 
-    mod bb8_recipe {
+    mod async_recipe {
         include!("../guides/copied/async_writable.rs");
     }
 
@@ -175,7 +178,7 @@ mod checkout_test {
         let (pair, url) = shop();
         let default = r2d2::Pool::new(ConnectionManager::new(&url)).unwrap();
         let testing = r2d2::Pool::new(r2d2_recipe::Writable::new(&url)).unwrap();
-        let pool = bb8::Pool::builder().build_unchecked(bb8_recipe::writable(&url));
+        let pool = bb8::Pool::builder().build_unchecked(async_recipe::writable(&url));
         let locks = nonblocking::pool::NamedLockPool::new(pool);
         drop(locks.pool().get().await.unwrap());
         pair.switch_over();
@@ -212,8 +215,20 @@ mod checkout_test {
     #[tokio::test]
     async fn on_a_read_only_server_a_checkout_of_bb8_opens_few_connections_and_times_out() {
         let (pair, url) = shop();
-        let pool = bb8::Pool::builder().connection_timeout(SECOND).build_unchecked(bb8_recipe::writable(&url));
+        let pool = bb8::Pool::builder().connection_timeout(SECOND).build_unchecked(async_recipe::writable(&url));
         assert_times_out_without_a_flood(&pair.servers[0], async { pool.get().await.is_ok() }).await;
+    }
+
+    /// deadpool connects inside the caller's checkout, so a short timeout cancels the recipe's pause. It does not test
+    /// new connections, so the recipe can't rely on a successful test to end its pauses.
+    #[tokio::test]
+    async fn after_a_failed_test_deadpool_serves_callers_whose_timeout_is_shorter_than_the_pause() {
+        let (pair, url) = shop();
+        let pool = deadpool::Pool::builder(async_recipe::writable(&url)).build().unwrap();
+        drop(pool.get().await.unwrap());
+        set_read_only(&pair.servers[0], true);
+        let served = async { while !matches!(timeout(SECOND / 20, pool.get()).await, Ok(Ok(_))) {} };
+        timeout(AMPLE_TIME, served).await.expect("a checkout without a pause");
     }
 }
 

@@ -27,7 +27,8 @@ pub fn writable(url: &str) -> AsyncDieselConnectionManager<AsyncMysqlConnection>
         })
     }));
     config.custom_setup = Box::new(move |url| {
-        let must_pause = AtomicBool::load(&last_test_failed, Ordering::Relaxed);
+        // Clear the flag here, because a caller's timeout can cancel the pause, and the next caller must get through.
+        let must_pause = last_test_failed.swap(false, Ordering::Relaxed);
         Box::pin(async move {
             if must_pause {
                 tokio::time::sleep(Duration::from_millis(100)).await;
