@@ -80,7 +80,8 @@ fn tables_that_were_made_by_hand_are_adopted() {
 #[test]
 fn the_sql_of_the_upgrade_guide_works_and_migrations_can_follow() {
     let database = database_of(FIRST_RELEASE);
-    run_sql_of(include_str!("../../docs/upgrading.md"), &mut database.connect());
+    let (_, section) = include_str!("../../docs/upgrading.md").split_once("\n## Tables\n").unwrap();
+    run_sql_of(section, &mut database.connect());
     assert_eq!(checked_token(&database).unwrap(), 4);
     upgrade(&database);
     assert_eq!(checked_token(&database).unwrap(), 5);
