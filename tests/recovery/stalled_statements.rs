@@ -16,7 +16,7 @@ const POOL_SIZE: usize = 2;
 const REQUESTS: usize = 30;
 const WAITS_FOR_THE_ROW: &str = "INFO LIKE 'UPDATE stock%'";
 
-type Locks = NamedLockPool<Pool<AsyncDbConnection>>;
+type Locks = NamedLockPool<Pool<AsyncDbConnection>, Db>;
 
 /// Returns a pool, and a connection whose open transaction locks the row that [`sell`] updates.
 fn stall(database: &Database) -> (Locks, DbConnection) {
