@@ -1,4 +1,4 @@
-//! Tests the advice on setting up an async pool in `docs/async.md`, without the fixtures that already follow it.
+//! Tests the advice on setting up an async pool in `docs/async.md`.
 
 use std::{fs, time::Duration};
 
@@ -9,7 +9,7 @@ use diesel_async::{
 use diesel_named_lock::{NamedLockError, nonblocking::pool::NamedLockPool};
 use testkit::{
     common::{NEVER, PATIENCE, process_list, server, skip, unique_name},
-    nonblocking::{id, number},
+    nonblocking::{id, number, polling::async_driver_url},
     proxy::Proxy,
 };
 use tokio::time::timeout;
@@ -47,7 +47,7 @@ async fn the_manuals_urls_keep_a_session_on_tcp_whereas_a_bare_url_switches_to_t
 
 #[tokio::test]
 async fn if_bb8_cannot_log_in_the_error_advises_a_call_that_names_the_cause() {
-    let url = format!("{}?prefer_socket=false", server().tcp_url().replacen('@', ":wrong@", 1));
+    let url = async_driver_url(&server().tcp_url().replacen('@', ":wrong@", 1));
     let manager = AsyncDieselConnectionManager::<AsyncMysqlConnection>::new(url);
     let locks = NamedLockPool::new(bb8::Pool::builder().build(manager).await.expect("bb8 has not connected yet"));
 
@@ -65,7 +65,7 @@ async fn if_bb8_cannot_log_in_the_error_advises_a_call_that_names_the_cause() {
 #[tokio::test]
 async fn the_deadpool_recipe_reuses_a_young_connection_and_replaces_an_old_one_without_pinging_it() {
     let proxy = Proxy::to(server());
-    let url = format!("{}?prefer_socket=false", proxy.url());
+    let url = async_driver_url(proxy.url());
     let [young, old] = [NEVER, Duration::ZERO].map(|max_age| deadpool_pool::pool(&url, max_age).unwrap());
     let session_of = async |pool: &deadpool::Pool<AsyncMysqlConnection>| id(&mut pool.get().await.unwrap()).await;
     assert_eq!(session_of(&young).await, session_of(&young).await);

@@ -146,6 +146,7 @@ mod checkout_test {
         SimpleAsyncConnection,
         pooled_connection::{bb8, deadpool},
     };
+    use testkit::nonblocking::polling::async_driver_url;
 
     use super::*;
 
@@ -165,7 +166,7 @@ mod checkout_test {
         for server in &pair.servers {
             connect_to(server).batch_execute("CREATE TABLE stock (amount INT)").unwrap();
         }
-        let url = pair.url("test").replace("mariadb://", "mysql://") + "?prefer_socket=false";
+        let url = async_driver_url(&pair.url("test").replace("mariadb://", "mysql://"));
         (pair, url)
     }
 
