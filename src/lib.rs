@@ -137,8 +137,6 @@ compile_error!(
     "the program `named-lock` (feature `cli`) needs a Unix system; on Windows, use WSL. The library works without this feature"
 );
 
-#[cfg(all(feature = "blocking", feature = "fence", feature = "job", feature = "operator"))]
-mod deprecated;
 #[cfg(any(doc, doctest))]
 pub mod docs;
 mod driver;
@@ -166,10 +164,6 @@ mod session;
 mod statement;
 mod time;
 
-#[cfg(all(feature = "blocking", feature = "fence", feature = "job", feature = "operator"))]
-#[deprecated(since = "0.2.0", note = "see the guide `upgrading`")]
-#[doc(hidden)]
-pub use self::deprecated::*;
 #[cfg(feature = "blocking")]
 pub use self::{
     driver::connection::{AnyConnection, NamedLockConnection},

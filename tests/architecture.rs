@@ -15,11 +15,11 @@ const LAYERS: [&[&str]; 9] = [
     &["lock"],
     &["fence", "job", "migration", "permits", "pool", "quorum"],
     &["leadership", "operator"],
-    &["deprecated", "docs", "nonblocking"],
+    &["docs", "nonblocking"],
     &["lib"],
 ];
-/// Imports that may cross the layers upwards: a deprecated public path, and the unit tests' fake server.
-const EXCEPTIONS: [&str; 2] = ["deprecated::FenceExt", "driver::test_doubles::script::Scripted"];
+/// Imports that may cross the layers upwards: the unit tests' fake server.
+const EXCEPTIONS: [&str; 1] = ["driver::test_doubles::script::Scripted"];
 const SQL: [&str; 9] =
     ["sql_query", "batch_execute", "push_sql", "dsl::sql", "\"SELECT ", "\"INSERT ", "\"UPDATE ", "\"SET ", "\"KILL "];
 

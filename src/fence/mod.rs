@@ -107,10 +107,6 @@ use std::fmt;
 #[cfg(feature = "blocking")]
 pub use self::blocking::{check, next_token};
 pub use self::error::FenceError;
-#[cfg(all(feature = "blocking", feature = "job", feature = "operator"))]
-#[doc(hidden)]
-#[allow(deprecated)]
-pub use crate::deprecated::FenceExt;
 
 /// A number that orders the holders of one lock. A later holder always has a strictly larger token.
 ///

@@ -203,7 +203,7 @@ mod tests {
     }
 
     fn listing(locks: Vec<LockState>) -> NamedLocks {
-        NamedLocks::new(locks, Vec::new())
+        NamedLocks { locks, unassigned_waiters: Vec::new() }
     }
 
     fn grouped_text(locks: Vec<LockState>) -> String {
@@ -275,7 +275,7 @@ mod tests {
     #[test]
     fn the_first_in_line_is_removed_from_the_unassigned_waiters() {
         let unassigned_waiters = vec![session(3), session(4)];
-        let listing = NamedLocks::new(vec![lock("mail:permit#wait", 3, &[])], unassigned_waiters);
+        let listing = NamedLocks { locks: vec![lock("mail:permit#wait", 3, &[])], unassigned_waiters };
         assert_eq!(listing.grouped().unassigned_waiters, [session(4)]);
         assert_eq!(listing.to_string(), listing.grouped().to_string());
     }

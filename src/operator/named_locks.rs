@@ -17,9 +17,6 @@ pub struct NamedLocks {
     /// The sessions that are waiting for a lock that the server does not identify. This happens on MariaDB without the
     /// Performance Schema. The session that has waited longest comes first.
     pub unassigned_waiters: Vec<SessionInfo>,
-    #[doc(hidden)]
-    #[deprecated(since = "0.2.0", note = "use `unassigned_waiters`")]
-    pub unplaced: Vec<SessionInfo>,
 }
 
 /// One named lock, its holder and its waiters.
@@ -60,11 +57,6 @@ impl fmt::Display for LockState {
 }
 
 impl NamedLocks {
-    #[expect(deprecated)]
-    pub(super) fn new(locks: Vec<LockState>, unassigned_waiters: Vec<SessionInfo>) -> Self {
-        Self { locks, unplaced: unassigned_waiters.clone(), unassigned_waiters }
-    }
-
     /// Returns the locks whose names begin with `prefix`, ignoring letter case.
     ///
     /// ```no_run
@@ -110,7 +102,7 @@ mod tests {
         let (name, held_for) = ("shop:stock".to_owned(), Some(Duration::from_millis(2_700)));
         let held = LockState { name, holder: Some(session(1)), held_for, waiters: vec![session(2), session(3)] };
         let freed = LockState { name: "shop:import".to_owned(), holder: None, held_for: None, waiters: Vec::new() };
-        let listing = NamedLocks::new(vec![held, freed], vec![session(4)]);
+        let listing = NamedLocks { locks: vec![held, freed], unassigned_waiters: vec![session(4)] };
         let expected = [
             "`shop:stock`: held by connection 1, for 2s",
             "  awaited by connection 2",

@@ -44,7 +44,7 @@ pub(crate) async fn named_locks<D: Driver<C>, C>(conn: &mut C) -> Result<NamedLo
             lock.waiters.push(session);
         }
     }
-    Ok(NamedLocks::new(locks.into_values().collect(), unassigned_waiters))
+    Ok(NamedLocks { locks: locks.into_values().collect(), unassigned_waiters })
 }
 
 pub(crate) async fn holders<D: Driver<C>, C>(conn: &mut C, lock: &NamedLock) -> QueryResult<Vec<SessionInfo>> {
