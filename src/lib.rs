@@ -116,8 +116,8 @@
 //!   this feature with `default-features = false`, neither a C library nor `r2d2` is linked.
 //! * `bb8` and `deadpool` enable `async`, and let you use guards and `NamedLockPool` with a bb8 or deadpool pool,
 //!   respectively.
-//! * `mariadb` adds support for `MariadbConnection` and `AsyncMariadbConnection`, and requires Diesel 2.4 or later. You
-//!   don't need this feature to use a `MysqlConnection` with a MariaDB server.
+//! * `mariadb` adds support for `MariadbConnection` and `AsyncMariadbConnection`. You don't need this feature to use a
+//!   `MysqlConnection` with a MariaDB server.
 //! * `migrations` provides the module `migration`, which runs Diesel's migrations in one process at a time. The module
 //!   also contains `MIGRATIONS`, which create this crate's own tables. The feature adds a dependency on
 //!   `diesel_migrations`.

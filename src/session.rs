@@ -22,14 +22,6 @@ impl ConnectionId {
         Self(id)
     }
 
-    /// Converts a result of `CONNECTION_ID()` or `IS_USED_LOCK` into an id.
-    ///
-    /// MariaDB sends an unsigned 32-bit number, which Diesel before 2.3.13 reads as signed. An id of 2³¹ or more
-    /// therefore arrives with its upper 32 bits set, and this function clears them.
-    pub(crate) fn from_column(id: u64) -> Self {
-        Self(if id >> 32 == u64::from(u32::MAX) { id & u64::from(u32::MAX) } else { id })
-    }
-
     /// Returns the id as an integer.
     #[must_use]
     pub fn get(self) -> u64 {

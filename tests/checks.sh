@@ -2,10 +2,7 @@
 # The checks that tests/run performs in addition to the test suites. tests/run sources this file.
 #
 # A tool that is unavailable is reported at the end. The run fails because of it only if the tool verifies a promise to
-# users, as the oldest Rust and cargo-semver-checks do.
-
-# The last release, with which this code must be compatible.
-baseline=eb375ee
+# users, as the oldest Rust does.
 
 # Runs the command in the remaining arguments under the title $1. A failure is recorded for the final report, so that
 # the other checks still run.
@@ -31,7 +28,8 @@ check() {
     step "the tests with the default features" cargo clippy --all-targets -- -D warnings
     check_features async cli
     step "the package with the oldest Rust" package_with_oldest_rust
-    step "floors: formatting" rustfmt --check --edition 2024 tests/compat/floors/{shop/src,async/examples}/*.rs
+    step "the package with the oldest dependencies" package_with_oldest_dependencies
+    step "hints: formatting" cargo fmt --manifest-path tests/compat/hints/Cargo.toml --check
     step "recipes: formatting" cargo fmt --manifest-path tests/compat/recipes/Cargo.toml --check
     if need_tool lychee; then step "links" lychee --offline --include-fragments ./*.md docs examples/README.md; else untested "links: lychee can't be installed"; fi
     if need_tool typos; then step "spelling" typos; else untested "spelling: typos can't be installed"; fi
@@ -66,6 +64,8 @@ check_the_rest() {
     check_features "" bb8 deadpool blocking {async,blocking},{fence,job,mariadb,operator} migrations quorum
     step "an async application links no C library" links_no_c_library
     step "the compiler names the feature mariadb" names_the_feature_mariadb
+    step "the compiler's hints" check_hints
+    pkg-config --exists sqlite3 || install_packages "SQLite, for an application with two backends" libsqlite3-dev
     step "recipes: lints" cargo clippy --manifest-path tests/compat/recipes/Cargo.toml --target-dir "$(target_folder)/recipes" --all-targets -- -D warnings
     for server in "${servers[@]}"; do
         step "recipes on $server" env "TEST_SERVER=$server" cargo test --manifest-path tests/compat/recipes/Cargo.toml --target-dir "$target/recipes"
@@ -85,6 +85,21 @@ names_the_feature_mariadb() {
     [ "$(grep -c '^error\[' <<<"$errors")" = "$(grep -c 'note: .* the feature `mariadb`' <<<"$errors")" ] && grep -q '^error\[' <<<"$errors"
 }
 
+# Compiles the examples in tests/compat/hints, which must fail. Each error must include the hint on the example's first
+# line.
+check_hints() {
+    local file errors hints=$target/hints/package
+    rm -rf "$hints" && mkdir -p "$hints" && cp -R Cargo.lock tests/compat/hints/* "$hints" &&
+        cargo add --quiet --manifest-path "$hints/Cargo.toml" --path "$PWD" --features async,migrations || return
+    for file in "$hints"/examples/*.rs; do
+        errors=$(cargo check --manifest-path "$hints/Cargo.toml" --target-dir "$target/hints" --example "$(basename "$file" .rs)" 2>&1)
+        echo "$errors"
+        awk -v hint="$(sed -n '1s|^//! ||p' "$file")" '
+            /^error\[/ { errors++ } /(help|note): / && index($0, hint) { hints++ }
+            END { exit !(errors && hints == errors) }' <<<"$errors" || return
+    done
+}
+
 # Checks that an async-only application depends on neither libmariadb, libmysqlclient nor r2d2.
 links_no_c_library() {
     local crates
@@ -93,15 +108,12 @@ links_no_c_library() {
     cargo build --quiet --package async-only && ! ldd target/debug/async-only | grep -iE 'maria|mysql'
 }
 
-# Checks the crate as its users receive it: installation from the package, a build with the oldest supported
-# dependencies, licences, known vulnerabilities, and compatibility with the last release.
+# Checks the crate as its users receive it: installation from the package, licences and known vulnerabilities.
 check_package() {
     package=$(mktemp -d)
     step "the package" unpack_package
     step "installation and upgrade" tests/install/run "$package" "${servers[@]}"
-    step "the package with the oldest dependencies" package_with_oldest_dependencies
     check_dependencies
-    step "compatibility with $baseline" check_compatibility
     rm -rf "$package"
 }
 
@@ -120,16 +132,15 @@ package_with_oldest_rust() (
 # Checks the package with the lowest version of each direct dependency that Cargo.toml allows. The unstable Cargo option
 # is used only to generate the lock file, not to compile.
 #
-# A lock file covers all features, so the manifest is edited first. The feature `mariadb` is removed because it needs
-# Diesel 2.4, and Diesel and futures-core are raised to the versions that the async driver needs. (tests/floors.sh tests
-# Diesel 2.3.0.) The program needs the newest diesel-async, so it is checked after Diesel has been updated.
-package_with_oldest_dependencies() {
-    sed -i -e '/^mariadb = \[/,/\]/d' -e '/^\[dev-dependencies\./,/^$/d' -e 's/">=2.3, /">=2.3.9, /' -e 's/"0.3.17"/"0.3.31"/' "$package/Cargo.toml"
-    (cd "$package" && RUSTC_BOOTSTRAP=1 cargo generate-lockfile -Z direct-minimal-versions) &&
-        check_unpacked oldest-dependencies --lib &&
-        cargo update --manifest-path "$package/Cargo.toml" diesel{,-async,_derives,_migrations} &&
-        check_unpacked oldest-dependencies --bins
-}
+# The manifest is edited first. The tests' dependencies are removed, because they would raise the versions. futures-core
+# is raised to the version that the newest futures-util needs, because indirect dependencies get their newest versions.
+package_with_oldest_dependencies() (
+    package=$(mktemp -d)
+    trap 'rm -rf "$package"' EXIT
+    unpack_package && sed -i -e '/^\[dev-dependencies\./,/^$/d' -e 's/"0.3.17"/"0.3.31"/' "$package/Cargo.toml" &&
+        (cd "$package" && RUSTC_BOOTSTRAP=1 cargo generate-lockfile -Z direct-minimal-versions) &&
+        check_unpacked oldest-dependencies --lib --bins
+)
 
 check_unpacked() { (cd "$package" && cargo check --locked "${@:2}" --all-features --target-dir "$target/$1"); }
 
@@ -145,12 +156,6 @@ check_dependencies() {
     else
         untested "known vulnerabilities of the dependencies: their database can't be reached"
     fi
-}
-
-check_compatibility() {
-    need_tool cargo-semver-checks || return
-    # Check this as a minor release. Otherwise a version step such as 0.2 to 0.3 would permit any breaking change.
-    cargo semver-checks --package diesel-named-lock --all-features --baseline-rev "$baseline" --release-type minor
 }
 
 # Runs the async suite with the newest dependencies, which a new user would get. A new release of tokio can change what

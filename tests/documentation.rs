@@ -37,7 +37,7 @@ fn the_comparison_page_shows_the_tested_programs_verbatim() {
 
 #[test]
 fn the_pools_page_shows_the_tested_enum_verbatim() {
-    assert!(read("docs/pools.md").contains(&read("tests/compat/floors/shop/src/db.rs")));
+    assert!(read("docs/pools.md").contains(&read("tests/compat/recipes/src/db.rs")));
 }
 
 fn files(folder: &str, extensions: &[&str]) -> Vec<PathBuf> {

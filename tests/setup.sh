@@ -169,9 +169,7 @@ need_tool() {
     ! has "$1" || return 0
     say "installing $1 into $folder"
     if [ $# -gt 1 ]; then shift; elif from_conda "$folder" "$1" >/dev/null 2>&1; then return; fi
-    # cargo-semver-checks optimises its dependencies even in a debug build, which makes the installation much slower.
-    CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 cargo install --quiet --debug --locked \
-        --config 'profile.dev.package."*".opt-level=0' --root "$folder" "${@/#typos/typos-cli}"
+    CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 cargo install --quiet --debug --locked --root "$folder" "${@/#typos/typos-cli}"
 }
 
 # Fetches the MariaDB release $1 (`mariadb-10.5` or `mariadb-11.8`), and unpacks it into the target folder.

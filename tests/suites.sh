@@ -26,8 +26,8 @@ slow_suites=(examples torture quorum cli nonblocking faults job behaviour)
 # time.
 solo_suite=timeouts
 
-# For the other server releases, the MariaDB backend, the bundled client and the oldest dependencies, --ci runs only the
-# tests whose results can differ there. The four lists below name them. --release also runs the rest.
+# For the other server releases, the MariaDB backend and the bundled client, --ci runs only the tests whose results can
+# differ there. The three lists below name them. --release also runs the rest.
 #
 # Another server release may reject our SQL, or differ in how it waits, fails and lists locks. Each entry is a suite,
 # followed by patterns for the tests that send its feature's statements. The other tests check what the client does with
@@ -44,9 +44,6 @@ ci_release_tests=(
 ci_backend_suites=(behaviour nonblocking job migration timeouts)
 # Client libraries differ in their behaviour after a failed or interrupted statement, and in how they run batches.
 ci_client_suites=(behaviour migration timeouts)
-# These suites run on the oldest dependencies. `behaviour` covers the crate's use of Diesel's internal state, `timeouts`
-# covers waits, `migration` covers Diesel's migration harness, and `job` reads time values, which old versions misread.
-ci_floor_suites=(behaviour job migration timeouts)
 
 # Cargo commands always select both packages. Another selection would enable other features, and so rebuild the
 # dependencies.
@@ -55,7 +52,6 @@ cores=$(getconf _NPROCESSORS_ONLN)
 workers=6
 feature_options=(--all-features)
 client=
-application=
 newest=
 planned=()
 planned_solo=()
@@ -78,7 +74,7 @@ plan() {
         [ -s "$logs/$server.version" ] || "$target/debug/test-server" "$server" >"$logs/$server.version" || fail "the server $server doesn't start"
         # The output of test-server begins with the product and the version.
         title=$(<"$logs/$server.version")
-        title=${title%%[-$'\n']*}${client:+ with the $client libmysqlclient}${TEST_BACKEND:+ with the $TEST_BACKEND backend}${application:+ on the floors of $application}${newest:+ with the newest dependencies}
+        title=${title%%[-$'\n']*}${client:+ with the $client libmysqlclient}${TEST_BACKEND:+ with the $TEST_BACKEND backend}${newest:+ with the newest dependencies}
     fi
     for suite in "${@:3}"; do
         case $suite in
@@ -146,7 +142,7 @@ finish_suites() {
 run_suite() {
     local server title suite options log watchdog passed failed skipped status=0 start=$SECONDS
     IFS='|' read -r server title suite options <<<"$1"
-    log=$logs/$server${client:+-$client}${TEST_BACKEND:+-$TEST_BACKEND}${application:+-$application}${newest:+-newest}-$suite.log
+    log=$logs/$server${client:+-$client}${TEST_BACKEND:+-$TEST_BACKEND}${newest:+-newest}-$suite.log
     [[ " $options ${arguments[*]}" == *" --test-threads"* ]] || options+=" --test-threads $((cores > 2 ? 8 : 4 * cores))"
     # The long torture run gets no watchdog, because it prints nothing until it ends and has its own time limits.
     [ -n "$torture" ] || watchdog=tests/watchdog

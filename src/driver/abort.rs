@@ -36,8 +36,7 @@ pub(super) fn is_in_transaction<D: Driver<C>, C>(conn: &mut C) -> bool {
 }
 
 /// Returns `SerializationFailure` as the outer error if `result` reports an abort, and `Ok(result)` otherwise. Call
-/// this right after the statement, because it may have to read the server's record of errors. If that read finds the
-/// connection out of sync, [`OutOfSync`] replaces the error in `result`.
+/// this right after the statement, because it may have to read the server's record of errors.
 pub(crate) async fn pass_on<D: Driver<C>, C, T>(
     conn: &mut C,
     result: QueryResult<T>,
@@ -47,16 +46,10 @@ pub(crate) async fn pass_on<D: Driver<C>, C, T>(
     if OutOfSync::is(&error) || !is_in_transaction::<D, C>(conn) {
         return Ok(Err(error));
     }
-    let may_be_unrecognised = sent == Sent::AsText || !D::recognises_deadlocks();
-    let is_abort = match is_serialization_failure(&error) {
-        false if may_be_unrecognised => D::has_recorded_deadlock(conn).await,
-        is_abort => Ok(is_abort),
-    };
-    match is_abort {
-        Ok(true) => Err(into_serialization_failure(error)),
-        Ok(false) => Ok(Err(error)),
-        Err(out_of_sync) => Ok(Err(out_of_sync)),
+    if is_serialization_failure(&error) || (sent == Sent::AsText && D::batch_hid_deadlock(conn).await) {
+        return Err(into_serialization_failure(error));
     }
+    Ok(Err(error))
 }
 
 /// Gives `error` the kind that Diesel uses for error 1213, and keeps its message.
@@ -68,8 +61,8 @@ pub(super) fn into_serialization_failure(error: Error) -> Error {
     Error::DatabaseError(DatabaseErrorKind::SerializationFailure, message)
 }
 
-/// Implements [`Driver::has_recorded_deadlock`].
-pub(super) async fn read_recorded_deadlock<D: Driver<C>, C>(conn: &mut C) -> QueryResult<bool> {
+/// Queries whether the last error that the server has recorded for the session is error 1213.
+pub(super) async fn has_recorded_deadlock<D: Driver<C>, C>(conn: &mut C) -> bool {
     // The abort may arrive only now, and make one of these statements fail. The second attempt then finds its record.
     for _ in 0..2 {
         let read = async {
@@ -79,13 +72,12 @@ pub(super) async fn read_recorded_deadlock<D: Driver<C>, C>(conn: &mut C) -> Que
             D::query(conn, &LastErrorNumber).await
         };
         match read.await {
-            Ok(number) => return Ok(number == Some(DEADLOCK)),
-            Err(error) if is_serialization_failure(&error) => return Ok(true),
-            Err(error) if OutOfSync::is(&error) => return Err(error),
+            Ok(number) => return number == Some(DEADLOCK),
+            Err(error) if is_serialization_failure(&error) => return true,
             Err(_) => {}
         }
     }
-    Ok(false)
+    false
 }
 
 /// Kills the session after an abort that the application will not receive, so that none of its later writes commits.

@@ -19,7 +19,6 @@ use super::{
     Driver, cache,
     connection::AnyConnection,
     hook,
-    kind::wraps_async,
     retry::{Failed, error_number},
     status,
 };
@@ -50,10 +49,6 @@ impl<C: AnyConnection> Driver<C> for Blocking {
             number: ready(error_number::<Self, C>(conn, &mut error)),
             error,
         })
-    }
-
-    fn recognises_deadlocks() -> bool {
-        !wraps_async::<C>()
     }
 
     async fn execute<S: Sql + 'static>(conn: &mut C, statement: S) -> QueryResult<()> {

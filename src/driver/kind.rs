@@ -9,9 +9,9 @@ use std::any::type_name;
 use super::connection::AnyConnection;
 
 const POOLS: [&str; 4] = ["r2d2", "bb8", "deadpool", "mobc"];
-/// The crates whose pools, managers and connections discard a connection that is marked as broken. mobc is not listed,
-/// because it does not discard such a connection when used with diesel-async 0.9.
-const CRATES_THAT_CLOSE_BROKEN: [&str; 6] = ["r2d2", "bb8", "deadpool", "diesel", "diesel_async", "diesel_named_lock"];
+/// The crates whose pools, managers and connections discard a connection that is marked as broken.
+const CRATES_THAT_CLOSE_BROKEN: [&str; 7] =
+    ["r2d2", "bb8", "deadpool", "mobc", "diesel", "diesel_async", "diesel_named_lock"];
 
 /// What happens to a connection after it is marked as broken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,7 +69,8 @@ mod tests {
         assert_eq!(Pooling::of::<Pooled>(), Pooling::ClosesBroken);
         assert_eq!(Pooling::of::<bb8::PooledConnection<'_, AsyncMysqlConnection>>(), Pooling::ClosesBroken);
         assert_eq!(Pooling::of::<&mut deadpool::Object<AsyncMysqlConnection>>(), Pooling::ClosesBroken);
-        assert_eq!(Pooling::of::<mobc::PooledConnection<AsyncMysqlConnection>>(), Pooling::MayReuseBroken);
+        assert_eq!(Pooling::of::<mobc::PooledConnection<AsyncMysqlConnection>>(), Pooling::ClosesBroken);
+        assert_eq!(Pooling::of::<std::sync::Mutex<Pooled>>(), Pooling::MayReuseBroken, "a type of another crate");
         assert!(wraps_async::<Wrapper>() && !wraps_async::<Pooled>());
     }
 }

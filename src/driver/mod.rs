@@ -96,19 +96,13 @@ pub(crate) trait Driver<C> {
         }
     }
 
-    /// Returns whether a prepared statement that gets error 1213 is sure to fail with `SerializationFailure`.
-    /// diesel-async 0.9 reports that error as `Unknown`.
-    fn recognises_deadlocks() -> bool {
-        true
-    }
-
-    /// Queries whether the last error that the server has recorded for the session is error 1213. Returns `false` if
-    /// the record can't be read, and an error only if the connection is out of sync.
-    async fn has_recorded_deadlock(conn: &mut C) -> QueryResult<bool>
+    /// Returns whether the [`batch`](Self::batch) that has just failed received error 1213, although the error has
+    /// another kind. Queries the server's record of errors, and returns `false` if the record can't be read.
+    async fn batch_hid_deadlock(conn: &mut C) -> bool
     where
         Self: Sized,
     {
-        abort::read_recorded_deadlock::<Self, C>(conn).await
+        abort::has_recorded_deadlock::<Self, C>(conn).await
     }
 
     /// Executes a statement that returns no rows.

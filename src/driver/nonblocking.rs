@@ -20,15 +20,8 @@ use futures_core::Stream;
 use tokio::time::{sleep, timeout};
 
 use super::{
-    Driver,
-    abort::{is_abort, read_recorded_deadlock},
-    close::Handle,
-    connection::nonblocking::AnyConnection,
-    idle_scope::response_limit,
-    kill::kill_own,
-    out_of_sync::OutOfSync,
-    retry::pauses,
-    status::nonblocking as status,
+    Driver, abort::is_abort, close::Handle, connection::nonblocking::AnyConnection, idle_scope::response_limit,
+    kill::kill_own, out_of_sync::OutOfSync, retry::pauses, status::nonblocking as status,
 };
 use crate::statement::{
     Statement,
@@ -66,16 +59,9 @@ impl<C: AnyConnection, H: Handle<Conn = C>> Driver<H> for Nonblocking {
         Err(check_error(handle.conn(), error).await)
     }
 
-    fn recognises_deadlocks() -> bool {
+    /// diesel-async gives an error the right kind, however the statement was sent.
+    async fn batch_hid_deadlock(_: &mut H) -> bool {
         false
-    }
-
-    /// The future is boxed and its type is erased, because every retried statement contains it. Otherwise, the futures
-    /// of callers would grow, and reach the compiler's recursion limit sooner.
-    async fn has_recorded_deadlock(handle: &mut H) -> QueryResult<bool> {
-        let read: Pin<Box<dyn Future<Output = QueryResult<bool>> + Send>> =
-            Box::pin(read_recorded_deadlock::<Self, C>(handle.conn()));
-        read.await
     }
 
     async fn execute<S: Sql + 'static>(handle: &mut H, statement: S) -> QueryResult<()> {

@@ -259,16 +259,8 @@ pub(crate) async fn error_number<D: Driver<C>, C>(conn: &mut C, error: &mut Erro
                 break 'read failure;
             }
         }
-        let number = match query_with_retry::<D, C, _>(conn, &ErrorNumber).await {
-            Ok(number) => number,
-            Err(failure) => break 'read failure,
-        };
-        // The number is that of the first error in the server's record, but an abort is the last.
-        if D::recognises_deadlocks() || !abort::is_in_transaction::<D, C>(conn) {
-            return number;
-        }
-        match D::has_recorded_deadlock(conn).await {
-            Ok(is_deadlock) => return if is_deadlock { Some(DEADLOCK) } else { number },
+        match query_with_retry::<D, C, _>(conn, &ErrorNumber).await {
+            Ok(number) => return number,
             Err(failure) => failure,
         }
     };

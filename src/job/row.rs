@@ -116,7 +116,7 @@ impl Row {
 
     /// Returns whether the row's run was started by the same session that read the row.
     pub(super) fn is_from_this_session(&self) -> bool {
-        ConnectionId::from_column(self.reader.connection_id) == self.connection_id
+        ConnectionId::from(self.reader.connection_id) == self.connection_id
     }
 
     pub(super) fn has_ended(&self) -> bool {

@@ -63,9 +63,7 @@ where
     /// frees the lock. A retry under the same guard may never reach the new primary, because a promotion does not
     /// change the home in cases such as these:
     ///
-    /// * A transaction is open on the home's connection. Before version 2.3.14, Diesel still considers a transaction
-    ///   open after its `COMMIT` was refused. If the home becomes writable again, a retry there can commit although it
-    ///   returns an error.
+    /// * A transaction is open on the home's connection.
     /// * The home's connection is marked as broken. That happens when a read-only home refuses to issue or check a
     ///   fencing token, or to record a job's run.
     ///

@@ -34,9 +34,9 @@ pub(crate) enum Response {
 fn read(response: Option<i32>, session: Option<u64>) -> Response {
     match (response, session) {
         (Some(0), _) => Response::Busy,
-        (Some(1), Some(session)) => Response::Granted(ConnectionId::from_column(session)),
+        (Some(1), Some(session)) => Response::Granted(ConnectionId::from(session)),
         (Some(1), None) => Response::GrantedUnderPseudoId,
-        (Some(2), Some(session)) => Response::HeldBefore(ConnectionId::from_column(session)),
+        (Some(2), Some(session)) => Response::HeldBefore(ConnectionId::from(session)),
         _ => Response::Unclear,
     }
 }

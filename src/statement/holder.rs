@@ -60,7 +60,7 @@ impl Statement for WhoHolds<'_> {
     type Response = LockOwnership;
 
     fn read(&self, (own_session, holder, state): Self::Row) -> LockOwnership {
-        let (own_session, holder) = (ConnectionId::from_column(own_session), holder.map(ConnectionId::from_column));
+        let (own_session, holder) = (ConnectionId::from(own_session), holder.map(ConnectionId::from));
         LockOwnership { own_session, holder, in_transaction: (state != 0).then_some(state == 2) }
     }
 }
@@ -199,7 +199,7 @@ impl Statement for WhoAmI {
     type Response = Option<ConnectionId>;
 
     fn read(&self, (_, session, released): Self::Row) -> Option<ConnectionId> {
-        session.filter(|_| released == Some(1)).map(ConnectionId::from_column)
+        session.filter(|_| released == Some(1)).map(ConnectionId::from)
     }
 }
 

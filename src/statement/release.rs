@@ -58,7 +58,7 @@ impl Statement for ReleaseLock<'_> {
     fn read(&self, (response, holder): Self::Row) -> Response {
         match response {
             Some(2) => Response::OtherSession,
-            Some(1) if holder.map(ConnectionId::from_column) == Some(self.seen_as) => Response::HeldAgain,
+            Some(1) if holder.map(ConnectionId::from) == Some(self.seen_as) => Response::HeldAgain,
             Some(1) => Response::Released,
             _ => Response::NotHeld,
         }

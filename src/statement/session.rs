@@ -240,7 +240,7 @@ impl Statement for ReadTimeouts {
     type Response = Timeouts;
 
     fn read(&self, (session, wait, read, write): Self::Row) -> Timeouts {
-        Timeouts { session: ConnectionId::from_column(session).get(), wait, read, write }
+        Timeouts { session, wait, read, write }
     }
 }
 
@@ -337,7 +337,7 @@ impl Statement for ReleaseAllLocks {
     fn read(&self, (session, locks, autocommit, global_autocommit, state): Self::Row) -> Leftovers {
         let in_transaction = (state != 0).then_some(state == 2);
         let autocommit = Autocommit { session: autocommit != 0, global: global_autocommit != 0 };
-        Leftovers { session: ConnectionId::from_column(session), locks, in_transaction, autocommit }
+        Leftovers { session: ConnectionId::from(session), locks, in_transaction, autocommit }
     }
 }
 
@@ -390,8 +390,6 @@ impl Statement for ErrorNumber {
 
 /// Like [`GET_DIAGNOSTICS`], but stores the last error's code, because Galera appends its abort of a transaction to the
 /// errors and warnings of the previous statement.
-///
-/// These statements use other variables, because they may run between two attempts to send [`ErrorNumber`].
 pub(crate) const GET_LAST_DIAGNOSTICS: [&str; 2] = [
     "GET DIAGNOSTICS @diesel_named_lock_last = NUMBER",
     "GET DIAGNOSTICS CONDITION @diesel_named_lock_last @diesel_named_lock_last_error = MYSQL_ERRNO",

@@ -76,9 +76,7 @@ impl Statement for GetLocks<'_> {
         use acquire::Response::{Busy, Granted, GrantedUnderPseudoId, Unclear};
         match (count.and_then(|count| usize::try_from(count).ok()), session) {
             (Some(0), _) => (0, Busy),
-            (Some(count), Some(session)) if count <= self.names.len() => {
-                (count, Granted(ConnectionId::from_column(session)))
-            }
+            (Some(count), Some(session)) if count <= self.names.len() => (count, Granted(ConnectionId::from(session))),
             (Some(1), None) => (1, GrantedUnderPseudoId),
             _ => (self.names.len(), Unclear),
         }

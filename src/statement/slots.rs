@@ -160,7 +160,7 @@ impl<const SIZE: usize, const IS_LAST: bool> Statement for Enter<'_, SIZE, IS_LA
 
     fn read(&self, (response, session, beyond): Self::Row) -> Entered {
         let response = read(response, |attempt| (attempt < SIZE).then(|| self.slot(attempt)));
-        Entered { response, session: ConnectionId::from_column(session), beyond: beyond.map(ConnectionId::from_column) }
+        Entered { response, session: ConnectionId::from(session), beyond: beyond.map(ConnectionId::from) }
     }
 }
 
@@ -209,7 +209,7 @@ impl Statement for TakeSlot<'_> {
     }
 
     fn read(&self, (response, session): Self::Row) -> Self::Response {
-        (read(response, |attempt| self.candidates.get(attempt).copied()), ConnectionId::from_column(session))
+        (read(response, |attempt| self.candidates.get(attempt).copied()), ConnectionId::from(session))
     }
 }
 
@@ -321,7 +321,7 @@ impl Statement for CountHeld<'_> {
     type Response = (usize, ConnectionId);
 
     fn read(&self, (count, session): Self::Row) -> Self::Response {
-        (usize::try_from(count).unwrap_or_default(), ConnectionId::from_column(session))
+        (usize::try_from(count).unwrap_or_default(), ConnectionId::from(session))
     }
 }
 

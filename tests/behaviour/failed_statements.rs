@@ -19,7 +19,7 @@ use diesel::{
     r2d2::{Pool, PooledConnection},
     result::{
         DatabaseErrorKind::{SerializationFailure, UniqueViolation},
-        Error::{DatabaseError, DeserializationError, NotFound},
+        Error::{DatabaseError, NotFound},
     },
     sql_types::Integer,
 };
@@ -218,16 +218,7 @@ fn a_handled_duplicate_key_does_not_hang_later_inserts_that_return_rows() {
     if is_mysql() {
         return skip("MariaDB, for INSERT … RETURNING");
     }
-    let insert = |conn: &mut DbConnection, id| conn.load(InsertReturning(id)).map(Iterator::count);
-    let database = database();
-    let mut conn = database.connect();
-    conn.batch_execute("CREATE TABLE orders (id INT)").unwrap();
-    // Diesel 2.3.0 can't load these rows, because it reads the column metadata before executing the statement, when the
-    // server hasn't sent any yet.
-    if matches!(insert(&mut conn, 1), Err(DeserializationError(_))) {
-        return skip("a Diesel that can read the rows of INSERT … RETURNING");
-    }
-    assert_only_the_duplicate_is_refused(insert);
+    assert_only_the_duplicate_is_refused(|conn, id| conn.load(InsertReturning(id)).map(Iterator::count));
 }
 
 #[test]

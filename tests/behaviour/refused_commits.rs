@@ -1,5 +1,4 @@
-//! Tests that a guard's transactions still work after one of them has failed to commit. Diesel before 2.3.14 still
-//! counts the failed transaction as open.
+//! Tests that a guard's transactions still work after one of them has failed to commit.
 
 use diesel::{connection::SimpleConnection, prelude::*, r2d2::Pool};
 use diesel_named_lock::{NamedLock, pool::NamedLockPool};
@@ -70,8 +69,8 @@ fn an_interrupted_commit_does_not_affect_the_next_transactions() {
     }
 }
 
-/// After a failed `RELEASE SAVEPOINT`, every version of Diesel still counts the savepoint as open. Diesel's next
-/// rollback therefore goes only to that savepoint, and doesn't end the transaction.
+/// After a failed `RELEASE SAVEPOINT`, Diesel still counts the savepoint as open. Diesel's next rollback therefore goes
+/// only to that savepoint, and doesn't end the transaction.
 #[test]
 fn an_interrupted_release_of_a_savepoint_does_not_affect_the_next_transactions() {
     let database = database();

@@ -1,5 +1,4 @@
-//! Tests that async calls do not hide Galera's abort of a transaction. diesel-async 0.9 does not recognise the abort's
-//! error number, so these tests matter most with the oldest dependencies.
+//! Tests that async calls do not hide Galera's abort of a transaction.
 
 use std::{
     future::poll_fn,

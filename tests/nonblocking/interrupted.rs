@@ -316,9 +316,8 @@ async fn sections_work_with_an_sql_select_limit_of_zero() {
     assert!(is_alive(own));
 }
 
-/// After each failure inside a transaction, the crate reads the server's record of errors to look for an abort. That
-/// must not overwrite the number of the first error, on which the retry depends. On MariaDB, an interrupted statement
-/// sometimes also records error 1064.
+/// The retry depends on the number of the first error, so a second failure must not overwrite that number. On MariaDB,
+/// an interrupted statement sometimes also records error 1064.
 #[tokio::test]
 async fn a_query_in_a_transaction_is_retried_although_the_query_for_its_error_number_fails() {
     let (Interrupted { proxy, name, .. }, mut conn) = Interrupted::new(1).await;

@@ -1,6 +1,6 @@
 //! Tests sections on connections from a mobc pool.
 
-use diesel_async::pooled_connection::mobc;
+use diesel_async::{AnsiTransactionManager, TransactionManager, pooled_connection::mobc};
 use diesel_named_lock::{
     NamedLockError,
     nonblocking::{NamedLockConnection, NamedLockExt},
@@ -25,6 +25,17 @@ async fn mobc_keeps_a_healthy_connection_whose_section_has_ended() {
     let first = section(&mut pool.get().await.unwrap(), &name).await.unwrap();
     assert_free(&name);
     assert_eq!(section(&mut pool.get().await.unwrap(), &name).await.unwrap(), first);
+}
+
+/// The crate relies on this after a read-only error, when it marks the connection but does not kill its session.
+#[tokio::test]
+async fn mobc_replaces_a_connection_that_is_marked_as_broken() {
+    let pool = mobc_of_one();
+    let mut conn = pool.get().await.unwrap();
+    let session = id(&mut conn).await;
+    AnsiTransactionManager::transaction_manager_status_mut(&mut *conn).set_in_error();
+    drop(conn);
+    assert_ne!(id(&mut pool.get().await.unwrap()).await, session);
 }
 
 #[tokio::test]

@@ -42,10 +42,9 @@ where
     };
     let outcome =
         if is_prepared && is_outermost { prepared_transaction::run(conn, work) } else { conn.transaction(work) };
-    // If the server refuses to release a savepoint, Diesel still counts the savepoint as open. Before version 2.3.14,
-    // Diesel also counts a transaction as open after its `COMMIT` was refused. In both cases, the next transaction
-    // would become a savepoint, so roll back until nothing is open. The loop ends because each rollback either lowers
-    // the depth or marks the connection as broken.
+    // If the server refuses to release a savepoint, Diesel still counts the savepoint as open, and its rollback ends
+    // only that savepoint. The next transaction would then become a savepoint too, so roll back until nothing is open.
+    // The loop ends because each rollback either lowers the depth or marks the connection as broken.
     while is_outermost && outcome.is_err() && matches!(status::depth(conn), Ok(1..)) {
         let _ = C::TransactionManager::rollback_transaction(conn);
     }

@@ -34,9 +34,9 @@ where
 
     /// Checks out a connection in a separate task, which runs to completion even if this future is dropped.
     ///
-    /// bb8 tests a connection at checkout. With diesel-async 0.9, bb8 keeps the connection even if the test is
-    /// cancelled, and the next statement would then read the response to the test. The separate task prevents a
-    /// cancellation, except when bb8's own `connection_timeout` cancels the test.
+    /// bb8 tests a connection at checkout. A cancelled test leaves its response unread, so the pool would have to
+    /// replace a healthy connection. The separate task prevents a cancellation, except when bb8's own
+    /// `connection_timeout` cancels the test.
     async fn get(&self) -> Result<Self::Connection, Box<dyn Error + Send + Sync>> {
         let pool = self.clone();
         Ok(tokio::spawn(async move { pool.get_owned().await }).await??)

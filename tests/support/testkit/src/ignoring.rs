@@ -1,5 +1,5 @@
-//! A pool that reuses connections even if they are marked as broken. Pools behave this way with the manager of
-//! `diesel-tracing`, and with many hand-written managers.
+//! A pool that reuses connections even if they are marked as broken. Pools behave this way with many hand-written
+//! managers.
 
 use diesel::{
     prelude::*,

@@ -6,6 +6,6 @@ mod async_bb8_diesel;
 #[path = "../../../../bounds.rs"]
 mod bounds;
 mod deadpool_diesel;
-mod diesel_tracing;
 mod multi_connection;
 mod rocket_sync_db_pools;
+mod shop;

@@ -1,1 +1,0 @@
-//! This library is empty. The package exists only for the tests in `tests/`.
