@@ -17,11 +17,12 @@ use diesel_named_lock::{
 use testkit::{
     backend::Db,
     common::{
-        AMPLE_TIME, PATIENCE, assert_free, assert_free_soon, hold_elsewhere, holder, is_alive, kill, panic_on_purpose,
-        unique_name,
+        AMPLE_TIME, PATIENCE, assert_free, assert_free_soon, hold_elsewhere, holder, is_alive, is_mysql, kill,
+        panic_on_purpose, unique_name,
     },
     nonblocking::{bb8_of, begin, connect, deadpool_of, id, number, panics, until},
 };
+use tokio::sync::Barrier;
 
 #[tokio::test]
 async fn the_closure_runs_on_the_session_that_holds_the_lock() {
@@ -283,4 +284,31 @@ async fn a_panic_before_the_closure_returns_its_future_releases_the_lock_and_kee
     assert_free(&name);
     let after = conn.with_named_lock(&*name, AMPLE_TIME, async |conn| Ok::<_, NamedLockError>(id(conn).await)).await;
     assert_eq!(after.unwrap(), before);
+}
+
+/// With `max_error_count = 0`, the crate can't read error numbers. diesel-async recognises MariaDB's error for a
+/// deadlock, but not MySQL's.
+#[tokio::test]
+async fn a_deadlock_is_recognised_on_mariadb_with_max_error_count_zero() {
+    let (a, b) = (unique_name("no_errors_a"), unique_name("no_errors_b"));
+    let both_hold = Barrier::new(2);
+    let lock_both = async |first: &str, second: &str| {
+        let mut conn = connect().await;
+        conn.batch_execute("SET max_error_count = 0").await.unwrap();
+        conn.with_named_lock(first, AMPLE_TIME, async |conn| {
+            both_hold.wait().await;
+            conn.with_named_lock(second, AMPLE_TIME, async |_| Ok::<_, NamedLockError>(())).await
+        })
+        .await
+    };
+    let (one, other) = tokio::join!(lock_both(&a, &b), lock_both(&b, &a));
+    // If both sessions begin to wait at the same moment, the server may report a deadlock to both.
+    assert!(one.is_err() || other.is_err());
+    for error in [one, other].into_iter().filter_map(Result::err) {
+        match error {
+            NamedLockError::Deadlock { .. } => {}
+            NamedLockError::Interrupted { .. } if is_mysql() => {}
+            other => panic!("{other:?}"),
+        }
+    }
 }
