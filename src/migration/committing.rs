@@ -48,8 +48,7 @@ impl<C: AnyConnection + MigrationHarness<C::Backend>> Committing<'_, C> {
             let Some(pause) = pauses.next().filter(|_| outcome.is_err() && self.is_galera) else { return outcome };
             cache::clear(self.conn);
             // The server may have reported the abort in its response to Diesel's `ROLLBACK` or `COMMIT`. Diesel does
-            // not retry a failed `ROLLBACK`, and only Diesel 2.3.14 and newer roll back after a failed `COMMIT`. So
-            // roll back here before the next attempt.
+            // not retry a failed `ROLLBACK`, so roll back here before the next attempt.
             if !status::is_in_test_transaction(self.conn) && ready(roll_back::<Blocking, C>(self.conn)).is_ok() {
                 status::set_no_transaction(self.conn);
             }

@@ -151,10 +151,9 @@
 //!   migration.
 
 // `locked` acquires the lock, and restores or kills the session afterwards (`sql::settings`). Inside the lock,
-// `any_backend` decides which migrations to run, and runs them one at a time through the `Committing` harness, which
-// commits each one. `steps` has the same functions as `any_backend`, fixed to the `Mysql` backend.
+// `steps` decides which migrations to run, and runs them one at a time through the `Committing` harness, which commits
+// each one.
 
-pub mod any_backend;
 mod committing;
 mod error;
 mod locked;
@@ -256,7 +255,7 @@ pub trait MigrationExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> + 
         if is_up_to_date(self, &source) {
             return Ok(Vec::new());
         }
-        locked(self, timeout, |harness| any_backend::run_pending(harness, source))
+        locked(self, timeout, |harness| run_pending(harness, source))
     }
 
     /// Reverts the applied migration with the highest version, and returns its version.
@@ -288,7 +287,7 @@ pub trait MigrationExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> + 
     where
         S: MigrationSource<DB>,
     {
-        locked(self, timeout, |harness| Ok([any_backend::revert_last(harness, source)?])).map(|[version]| version)
+        locked(self, timeout, |harness| Ok([revert_last(harness, source)?])).map(|[version]| version)
     }
 
     /// Reverts all migrations, highest version first, and returns the versions that this call reverted.
@@ -321,7 +320,7 @@ pub trait MigrationExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> + 
     where
         S: MigrationSource<DB>,
     {
-        locked(self, timeout, |harness| any_backend::revert_all(harness, source))
+        locked(self, timeout, |harness| revert_all(harness, source))
     }
 
     /// Reverts the applied migration with the highest version, runs it again, and returns its version. No other process
@@ -354,7 +353,7 @@ pub trait MigrationExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> + 
     where
         S: MigrationSource<DB>,
     {
-        locked(self, timeout, |harness| Ok([any_backend::redo_last(harness, source)?])).map(|[version]| version)
+        locked(self, timeout, |harness| Ok([redo_last(harness, source)?])).map(|[version]| version)
     }
 }
 

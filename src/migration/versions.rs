@@ -2,11 +2,8 @@
 
 use diesel::migration::MigrationVersion;
 
-/// The old and the current version string of each renamed migration. The first release of this crate recorded its
-/// migrations under the old strings.
-///
-/// An upgrade keeps the old records, because a program that still uses the first release of this crate needs them to
-/// restart.
+/// The old and the current version string of each renamed migration. A database that was created in the format 491ff8d
+/// has records under the old strings, and keeps them when it is upgraded.
 const RENAMED: [(&str, &str); 2] =
     [("20261123120000namedlock", "00000000000001namedlock"), ("20261123143157namedlock", "00000000000002namedlock")];
 

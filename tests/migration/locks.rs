@@ -99,13 +99,13 @@ fn migrations_can_run_under_a_custom_lock() {
     let own = id(&mut conn);
     let outcome = NamedLock::new(&name).unwrap().run(&mut conn, |conn| {
         assert_eq!(holder(&name), Some(own));
-        migration::any_backend::run_pending(conn, source(&migrations))
+        migration::run_pending(conn, source(&migrations))
     });
     assert_eq!(version_strings(outcome.unwrap()), ["1", "2", "3"]);
 
     let _elsewhere = hold_elsewhere(&name);
     let lock = NamedLock::new(&name).unwrap().no_wait();
-    assert_busy(lock.run(&mut conn, |conn| migration::any_backend::revert_last(conn, source(&migrations))));
+    assert_busy(lock.run(&mut conn, |conn| migration::revert_last(conn, source(&migrations))));
 }
 
 #[test]
@@ -116,7 +116,7 @@ fn a_harness_with_output_works_under_the_lock_of_the_database() {
         (migration::database_lock(&mut conn).unwrap(), lock_name(&database), Vec::new());
     let ran = lock.run(&mut conn, |conn| {
         assert!(holder(&lock_name).is_some());
-        migration::any_backend::run_pending(&mut HarnessWithOutput::new(conn, &mut output), source(&migrations))
+        migration::run_pending(&mut HarnessWithOutput::new(conn, &mut output), source(&migrations))
     });
     assert_eq!(version_strings(ran.unwrap()), ["1", "2", "3"]);
 

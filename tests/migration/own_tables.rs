@@ -18,8 +18,7 @@ use testkit::{
 
 use crate::fixture::*;
 
-/// Returns the columns and constraints of the crate's two tables. They are read from `information_schema`, because
-/// Diesel 2.3 can't load the result of `SHOW CREATE TABLE` from MySQL.
+/// Returns the columns and constraints of the crate's two tables.
 fn definitions(conn: &mut DbConnection) -> Vec<String> {
     let mut lines = Vec::new();
     for (view, columns) in [
@@ -95,8 +94,6 @@ fn the_report_finds_both_upgrades_that_were_recorded_without_effect() {
     }
 }
 
-/// After a refused `COMMIT`, Diesel before 2.3.14 still considers the transaction open. This test is outside the
-/// `galera` module because that module is skipped when the suite runs with the oldest dependencies.
 #[test]
 fn on_galera_a_migration_of_the_crate_is_retried_after_a_refused_commit() {
     if is_mysql() {

@@ -100,11 +100,7 @@ fn pending_migrations_are_determined_after_the_lock_is_acquired() {
     let mut late = Process::start(&database, &migrations);
     late.proceed();
     wait_until_waiting(late.connection_id);
-    // `migration::run_pending` only accepts the `Mysql` backend, so use a `MysqlConnection` whichever backend is being
-    // tested.
-    let url = database.url.replacen("mariadb://", "mysql://", 1);
-    let mut conn: diesel::MysqlConnection = diesel::Connection::establish(&url).unwrap();
-    let ran = migration::run_pending(&mut conn, source(&migrations)).unwrap();
+    let ran = migration::run_pending(&mut database.connect(), source(&migrations)).unwrap();
     assert_eq!(version_strings(ran), ["1", "2", "3"]);
     drop(elsewhere);
     assert_eq!(late.outcome(), "ran");

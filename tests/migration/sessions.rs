@@ -100,7 +100,7 @@ fn interrupt_batch(after: Duration) -> (Result<Vec<String>, MigrationError>, Dur
         release_lock(&mut gate_holder.conn, &end);
     });
     let start = Instant::now();
-    let outcome = lock.run(&mut conn, |conn| migration::any_backend::run_pending(conn, source(&migrations)));
+    let outcome = lock.run(&mut conn, |conn| migration::run_pending(conn, source(&migrations)));
     let took = start.elapsed();
     if took >= SHORT_IDLE_LIMIT {
         // The server has closed the connection, and its session may live on for a moment.
@@ -120,7 +120,7 @@ fn a_statement_may_run_for_longer_than_the_idle_limit() {
     let longer = format!("CREATE TABLE slow AS SELECT SLEEP({}) AS slept", SHORT_IDLE_LIMIT.as_secs() + 2);
     let (migrations, mut conn) = (migrations(&[("1_slow", &longer, "")]), database.connect());
     let lock = migration::database_lock(&mut conn).unwrap().idle_limit(SHORT_IDLE_LIMIT);
-    let ran = lock.run(&mut conn, |conn| migration::any_backend::run_pending(conn, source(&migrations)));
+    let ran = lock.run(&mut conn, |conn| migration::run_pending(conn, source(&migrations)));
     assert_eq!(version_strings(ran.unwrap()), ["1"]);
     assert_eq!(number(&mut database.connect(), "SELECT CAST(slept AS SIGNED) AS number FROM slow"), Some(0));
 }
