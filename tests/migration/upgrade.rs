@@ -1,14 +1,14 @@
 //! Tests that upgrading the tables of earlier releases keeps every row, and stays compatible with processes of those
 //! releases.
 
-use std::thread;
+use std::{fmt::Write, fs, thread, time::Duration};
 
 use diesel::{connection::SimpleConnection, migration::MigrationSource, prelude::*};
 use diesel_migrations::{FileBasedMigrations, MigrationHarness};
 use diesel_named_lock::{
     LockName, NamedLock, NamedLockExt,
     fence::{self, FenceError},
-    job::{JobError, JobOutcome, SingletonJob},
+    job::{JobError, JobOutcome, JobState, JobStatus, LedgerEntry, SingletonJob, read_ledger},
     migration::{MIGRATIONS, MigrationExt},
 };
 use testkit::{
@@ -56,6 +56,103 @@ fn an_upgrade_keeps_every_row_of_each_release() {
                 job.run(&mut database.connect(), |_| Ok::<_, JobError>(())).unwrap()
             };
             assert!(matches!((run("monday"), run("tuesday")), (JobOutcome::NotDue { .. }, JobOutcome::Ran(()))));
+        }
+    }
+}
+
+/// The fixtures in `tests/formats/written`, each with the format of its tables.
+const WRITTEN: [(&str, &str); 5] = [
+    ("491ff8d", "491ff8d"),
+    ("915f84b", "915f84b"),
+    ("54a3d8e", "54a3d8e"),
+    ("82f2043", "82727cb"),
+    ("mixed", "82727cb"),
+];
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+/// Loads a fixture of [`WRITTEN`] into a new database, and upgrades that database.
+fn upgraded_database_with(fixture: &str, format: &str) -> Database {
+    let (database, rows) = (database(), fs::read_to_string(format!("tests/formats/written/{fixture}.sql")).unwrap());
+    let mut conn = database.connect();
+    conn.run_pending_migrations(migrations_of(format)).unwrap();
+    conn.batch_execute(&rows).unwrap();
+    upgrade(&database);
+    database
+}
+
+/// Returns the job that wrote `entry`, or `None` for the summary of a job that has only keys. The first word of a job's
+/// name gives its schedule.
+fn job_of(entry: &LedgerEntry) -> Option<SingletonJob> {
+    let job = SingletonJob::new(&entry.job).unwrap();
+    match (&entry.key, entry.job.split('-').next()) {
+        (Some(key), _) => Some(job.once_for(key)),
+        (None, Some("interval")) => Some(job.at_most_every(24 * HOUR)),
+        (None, Some("period")) => Some(job.once_per(24 * HOUR).offset(2 * HOUR)),
+        (None, _) => None,
+    }
+}
+
+fn status_text(status: &JobStatus) -> String {
+    let time = humantime::format_rfc3339_micros;
+    let state = match &status.state {
+        JobState::Succeeded { ended, .. } => format!("succeeded {}", time(*ended)),
+        JobState::Failed { ended, error, .. } => format!("failed {} with {error:?}", time(*ended)),
+        state => format!("{state:?}").to_lowercase(),
+    };
+    let JobStatus { runs, started, host, process_id, connection_id, last_success, failures, given_up, .. } = status;
+    format!(
+        "run {runs} started {} on {host}, process {process_id}, connection {}\n  {state}\n  \
+         last success {}, failures {failures}, given up: {given_up}",
+        time(*started),
+        connection_id.get(),
+        last_success.map_or("none".to_owned(), |success| time(success).to_string()),
+    )
+}
+
+/// Calls the job, and describes when it is due.
+fn due_text(job: &SingletonJob, conn: &mut DbConnection) -> String {
+    // This is hour 32 of the fixtures, shortly after their last run.
+    conn.batch_execute("SET timestamp = 1900137600").unwrap();
+    match job.run_with(conn, |_, run| Ok::<_, JobError>(run.attempt)).unwrap() {
+        JobOutcome::Ran(attempt) => format!("now, as attempt {attempt}"),
+        JobOutcome::NotDue { next: Some(next) } => humantime::format_rfc3339_micros(next).to_string(),
+        JobOutcome::NotDue { next: None } => "never".to_owned(),
+        busy => panic!("{busy:?}"),
+    }
+}
+
+#[test]
+fn the_runs_that_each_release_recorded_keep_their_status_and_due_time() {
+    for (fixture, format) in WRITTEN {
+        // A job that is due changes the ledger, so each set of options gets its own copy.
+        let databases = [(); 2].map(|()| upgraded_database_with(fixture, format));
+        let [mut conn, mut other] = databases.each_ref().map(Database::connect);
+        let entries = read_ledger(&mut conn).unwrap();
+        for (entry, job) in entries.iter().filter_map(|entry| Some((entry, job_of(entry)?))) {
+            assert_eq!(job.status(&mut conn).unwrap().as_ref(), Some(&entry.status), "{fixture}: {entry:?}");
+        }
+        let mut found = String::new();
+        for entry in &entries {
+            let key = entry.key.as_ref().map_or(String::new(), |key| format!(", key {key}"));
+            writeln!(found, "{}{key}\n  {}", entry.job, status_text(&entry.status)).unwrap();
+            if let Some(job) = job_of(entry) {
+                let with_backoff = due_text(&job.clone().retry_backoff(6 * HOUR, 48 * HOUR), &mut other);
+                writeln!(found, "  due {}; with a backoff: {with_backoff}", due_text(&job, &mut conn)).unwrap();
+            }
+        }
+        let expected = fs::read_to_string(format!("tests/formats/written/{fixture}.txt")).unwrap();
+        assert!(found == expected, "{fixture}.txt differs from:\n{found}");
+    }
+}
+
+#[test]
+fn the_tokens_that_each_release_issued_are_followed_by_higher_ones() {
+    for (fixture, format) in WRITTEN {
+        let database = upgraded_database_with(fixture, format);
+        for (name, stored) in [("report", 3), ("Größe ", 2)] {
+            let next = database.connect().with_named_lock(name, PATIENCE, |conn| fence::next_token(conn, name));
+            assert_eq!(next.unwrap().get(), stored + 1, "{fixture}: {name}");
         }
     }
 }
