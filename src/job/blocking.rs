@@ -249,7 +249,6 @@ impl SingletonJob {
     /// again, so the job or key is no longer [given up](JobStatus::given_up). The rest of the status does not change.
     ///
     /// This method does not acquire the lock. A run in progress continues, and the job is due when that run has ended.
-    /// Processes that use version 0.1 of this crate ignore the change.
     ///
     /// The account needs the `UPDATE` privilege on the ledger. Like a run, this method commits any changes that raw SQL
     /// has left uncommitted.

@@ -165,11 +165,11 @@ pub enum JobError {
         reason: String,
     },
 
-    /// The ledger table has the format of an older version of this crate, but this call needs the upgraded table. The
-    /// closure has not run.
+    /// The ledger table lacks the columns that this crate's migrations add to it. No job that needs the ledger can run
+    /// until the table is upgraded. The closure has not run.
     #[error(
-        "job `{job}` has not run: periods, retries, locks per key or database and `make_due` need a newer table `named_lock_ledger`; run \
-         this crate's migration `00000000000004-namedlock_upgrade_named_lock_ledger` \
+        "job `{job}` has not run: the table `named_lock_ledger` needs an upgrade, which keeps all rows; run this \
+         crate's migration `00000000000004-namedlock_upgrade_named_lock_ledger` \
          (`diesel_named_lock::migration::MIGRATIONS`, feature `migrations`, or the SQL in its folder `migrations/`), \
          or `named-lock init --apply` if that migration is already recorded"
     )]

@@ -1,11 +1,10 @@
 //! Flags that describe a run and have no column of their own in the ledger.
 //!
-//! The flags are stored in the column `waived_run`, as a multiple of [`UNIT`] plus the number of the run. Versions of
-//! this crate before 0.2.1 either don't read that column or only test whether it equals `runs`. They therefore ignore
-//! the flags, and can use the same table.
+//! The flags are stored in the column `waived_run`, as a multiple of [`UNIT`] plus the number of the run. That value is
+//! always larger than `runs`, so it can't be mistaken for a waiver, which sets the column to `runs`.
 //!
-//! The stored flags become invalid when any version of this crate starts another run, because the run number then no
-//! longer matches. `make_due` removes the flags by overwriting the column.
+//! A stored run may have no flags. The column is then NULL, or holds a waiver, or still holds the flags of an earlier
+//! run, whose number does not match `runs`. `make_due` removes the flags by overwriting the column.
 
 /// The factor that separates the two parts of `waived_run`: the flags are the quotient, and the run number is the
 /// remainder.

@@ -12,10 +12,10 @@
 // * An *attempt* is the first run for a period, key or interval, or a retry of that run. When the last allowed attempt
 //   has failed or was abandoned, the job is *given up* for that period, key or interval.
 // * A run is *waived* when `make_due` has been called since its start. A waived run does not delay the next run.
-// * The ledger is *upgraded* if it has the six columns that were added after 0.1. The code works with both formats.
-// * *Older versions* are the versions of this crate before 0.2.1, which may write to the same table at the same time.
-//   Version 0.1 uses only the original columns. Version 0.2.0 uses all columns, but writes neither a period row nor
-//   flags (see `flags`).
+// * The ledger is *upgraded* if it has the six columns from `tracked_run` to `waived_run`. Any ledger can be read, but
+//   jobs run only on an upgraded one.
+// * Each run writes all columns, including its *flags* (see `flags`). A ledger may also hold runs without flags (see
+//   `snapshot`), and *untracked* runs, which left all six columns unchanged (see `row`). Both must stay readable.
 //
 // # The steps of a run
 //

@@ -83,9 +83,6 @@ pub struct JobRun {
     pub key: Option<String>,
     /// The attempt number. It is 1 for the first run for a period, key or interval, and increases with each retry.
     /// Attempts are counted across all machines.
-    ///
-    /// For a job with an interval and no key, the number never exceeds 2 unless the ledger has been
-    /// [upgraded](crate::docs::upgrading).
     pub attempt: u64,
 }
 
@@ -110,9 +107,8 @@ pub struct JobStatus {
     pub connection_id: ConnectionId,
     /// When the last successful run ended.
     ///
-    /// If the ledger is not [upgraded](crate::docs::upgrading), or if version 0.1 of this crate runs the job, only the
-    /// last run is recorded. After two consecutive runs under either condition, `last_success` and `failures` don't
-    /// include the first of the two.
+    /// Of consecutive runs that version 0.1 of this crate recorded, `last_success` and `failures` include only the
+    /// last, because the ledger has no record of how the others ended.
     pub last_success: Option<SystemTime>,
     /// The number of runs that failed or were abandoned since the last successful run.
     pub failures: u64,
@@ -122,9 +118,8 @@ pub struct JobStatus {
     /// `given_up` stays true until the next run starts, or until you call
     /// [`make_due`](crate::job::SingletonJob::make_due).
     ///
-    /// Versions of this crate before 0.2.1 don't record that an attempt was the last one, and neither does a ledger
-    /// that is not upgraded. In those two cases, `given_up` depends only on the options of the job on which you call
-    /// `status`.
+    /// If a version of this crate before 0.2.1 recorded the run, the ledger does not show whether it was the last
+    /// attempt. `given_up` then depends only on the options of the job on which you call `status`.
     pub given_up: bool,
 }
 

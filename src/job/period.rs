@@ -48,7 +48,7 @@ impl Periods {
     }
 
     /// Encodes the schedule for the period row, which stores it in the column `key_lock`. The text contains a NUL, so
-    /// no version of this crate mistakes it for the name of a lock.
+    /// it can't be mistaken for the name of a lock.
     pub(super) fn encode(self) -> String {
         format!("{}\0{}", self.length.as_millis(), self.offset.as_millis())
     }

@@ -1,14 +1,10 @@
 //! The steps of a job's run. Blocking and async jobs share this code. The callers in `blocking` and `nonblocking`
 //! acquire the locks and run the closure.
 //!
-//! Every run, in every version of this crate, holds the job's lock while it reads the ledger and records its start. A
+//! Every run holds the job's lock while it reads the ledger and records its start. A
 //! run with `lock_per_key` acquires its key lock first, and stores the name of the key lock in the key's row. The run
 //! releases the job's lock once the start is recorded. Whoever holds the job's lock can therefore find every run in
 //! progress, so machines with and without `lock_per_key` never run the same key at once.
-//!
-//! Version 0.1 of this crate doesn't know about key locks. While a run holds a key lock, a `CHECK` constraint on the
-//! ledger stops version 0.1 from starting another run for the same key. MySQL enforces the constraint only from 8.0.16
-//! on.
 
 use std::{
     any::Any,
@@ -85,11 +81,6 @@ impl SingletonJob {
         self.policy.interval.is_some() || self.policy.period.is_some() || self.key.is_some()
     }
 
-    /// Returns whether the job has an option that needs the columns which the ledger's upgrade adds.
-    pub(super) fn needs_upgrade(&self) -> bool {
-        self.policy.period.is_some() || self.policy.limits_retries() || self.has_key_lock || self.is_per_database
-    }
-
     /// Returns whether the job row can affect when this job is due. For a key without an interval, only the key's row
     /// matters.
     pub(super) fn depends_on_job_row(&self) -> bool {
@@ -150,8 +141,8 @@ impl SingletonJob {
         Ok((self.resolve_database::<D, C>(conn).await?, autocommits))
     }
 
-    /// Reads the ledger without acquiring the lock, and returns a [`Skip`] if the job is certainly not due. Otherwise
-    /// returns whether the session is known to have autocommit on and no open transaction.
+    /// Reads the ledger without acquiring the lock, and returns a [`Skip`] if the job is certainly not due or the ledger
+    /// is not upgraded. Otherwise returns whether the session is known to have autocommit on and no open transaction.
     ///
     /// The read must not see stale or uncommitted rows, so any transaction that raw SQL has begun is committed first.
     /// The `COMMIT` is always sent, because MySQL has no variable that shows whether a transaction is open.
@@ -168,10 +159,11 @@ impl SingletonJob {
             Err(_) => return Ok(false),
             Ok(()) => {}
         }
-        let Ok(snapshot) = self.snapshot_for_run::<D, C>(conn).await else { return Ok(false) };
+        let Ok(snapshot) = self.snapshot::<D, C>(conn).await else { return Ok(false) };
         if ledger::end_read::<D, C>(conn, snapshot.autocommits()).await.is_err() {
             return Ok(false);
         }
+        self.check_format(&snapshot)?;
         if let Verdict::NotDue(next) = self.verdict(&snapshot)
             && self.deciding_rows(&snapshot).into_iter().flatten().all(|row| self.is_conclusive(row))
         {
@@ -189,13 +181,7 @@ impl SingletonJob {
     /// holding the lock.
     fn is_conclusive(&self, row: &Row) -> bool {
         let is_final = row.reader.reads_committed && row.has_ended() && !row.is_in_future();
-        if self.needs_upgrade() || self.wait.is_some() {
-            is_final || !row.is_for_key() && !self.depends_on_job_row()
-        } else {
-            // A job that uses only the options of version 0.1 reports `Busy` whenever its lock is held. So such a job
-            // may report `NotDue` here only if the lock was free.
-            is_final && row.reader.saw_lock_free
-        }
+        is_final || !row.is_for_key() && !self.depends_on_job_row()
     }
 
     pub(super) async fn snapshot<D: Driver<C>, C>(&self, conn: &mut C) -> Result<Snapshot, JobError> {
@@ -206,14 +192,13 @@ impl SingletonJob {
             .map_err(|failed| self.read_error::<D, C>(conn, failed))
     }
 
-    /// Reads the job's rows like [`snapshot`](Self::snapshot), but returns `OutdatedLedger` if the job's options need
-    /// columns that the table lacks.
-    pub(super) async fn snapshot_for_run<D: Driver<C>, C>(&self, conn: &mut C) -> Result<Snapshot, JobError> {
-        let snapshot = self.snapshot::<D, C>(conn).await?;
-        if self.needs_upgrade() && !snapshot.rows().all(Row::is_upgraded) {
-            return Err(JobError::OutdatedLedger { job: self.name().clone() });
+    /// Returns `OutdatedLedger` if `snapshot` comes from a ledger that is not upgraded. A job that has no rows yet
+    /// passes this check, and gets the same error when it tries to record its start.
+    pub(super) fn check_format(&self, snapshot: &Snapshot) -> Result<(), JobError> {
+        match snapshot.rows().all(Row::is_upgraded) {
+            true => Ok(()),
+            false => Err(JobError::OutdatedLedger { job: self.name().clone() }),
         }
-        Ok(snapshot)
     }
 
     /// Returns the two rows that decide whether the job is due: the last run for its period or interval, and the last
@@ -330,7 +315,7 @@ impl SingletonJob {
         // With `lock_per_key`, other keys update the job row concurrently. A conflict on that row could make the server
         // roll back the closure's transaction, so the job row is updated separately below.
         let rows = Rows { with_job_row: started.is_in_job_row && !self.has_key_lock, ..self.rows() };
-        let end = sql::end(rows, error, started.is_upgraded);
+        let end = sql::end(rows, error);
         match error {
             None => ledger::commit_success::<D, C>(conn, rows, &end).await?,
             Some(_) => ledger::commit_failure::<D, C>(conn, rows, &end).await?,

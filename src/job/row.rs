@@ -1,8 +1,8 @@
 //! Interprets one row of the ledger.
 //!
-//! Version 0.1 of this crate writes only the original columns, and leaves the columns in [`Tracked`] unchanged. Those
-//! newer columns therefore describe the last run only if `tracked_run` equals `runs`. A run that did not update them is
-//! called *untracked*.
+//! The columns in [`Tracked`] describe the row's last run only if `tracked_run` equals `runs`. A run that did not
+//! update those columns is called *untracked*. For example, all runs that a ledger recorded before its upgrade are
+//! untracked.
 
 use std::time::SystemTime;
 
@@ -34,7 +34,7 @@ pub(super) type RowSqlType = (
     Unsigned<Integer>,
     Count,
     (Nullable<Count>, Nullable<Count>, Nullable<Micros>, Nullable<Count>, Nullable<Binary>, Nullable<Count>),
-    (Micros, Count, Bool, Bool, Bool),
+    (Micros, Count, Bool, Bool),
     Nullable<Count>,
 );
 
@@ -52,9 +52,9 @@ pub(super) struct Row {
     pub(super) connection_id: u64,
     tracked: Tracked,
     pub(super) reader: Reader,
-    /// The sum of `runs` over all keys that an older version of this crate has started since the run in the period
-    /// row. This field is set only in a job row that the run of one of those keys has overwritten.
-    pub(super) old_key_runs: Option<u64>,
+    /// The sum of `runs` over all key rows without flags whose last run started since the run in the period row. This
+    /// field is set only in a job row that the run of one of those keys has overwritten.
+    pub(super) unflagged_key_runs: Option<u64>,
 }
 
 /// The columns that the ledger's upgrade adds. All fields are `None` if the table is not upgraded.
@@ -76,9 +76,6 @@ pub(super) struct Reader {
     pub(super) autocommits: bool,
     /// Whether the isolation level is stricter than `READ UNCOMMITTED`.
     pub(super) reads_committed: bool,
-    /// Whether the lock with the job's name was free. Only `sql::snapshot` checks this, and other queries return
-    /// `false`.
-    pub(super) saw_lock_free: bool,
 }
 
 impl Row {
@@ -103,7 +100,7 @@ impl Row {
     }
 
     /// Marks this period row as waived if `make_due` was called after the row's run started. We look for that call in
-    /// the job row `job`, because version 0.2.0 does not record `make_due` in the period row.
+    /// the job row `job`, because the call may be recorded only there.
     pub(super) fn inherit_waiver(&mut self, job: &Self) {
         if job.tracked.waived_run.is_some_and(|run| (self.runs..=job.runs).contains(&run)) {
             self.tracked.waived_run = Some(self.runs);

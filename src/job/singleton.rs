@@ -234,7 +234,7 @@ impl SingletonJob {
 
     /// Limits the job to one successful run for this key, such as a date or the number of an order.
     ///
-    /// All keys of a job share one lock. While the job runs for one key, a call for any other key returns
+    /// All keys of a job share one lock. While the job runs for one key, a call for any other key that is due returns
     /// [`Busy`](super::JobOutcome::Busy), **even if nobody is running that other key**. Unless you will call the job
     /// again later, add [`lock_per_key`](Self::lock_per_key) or [`wait_for_lock`](Self::wait_for_lock).
     ///
@@ -261,8 +261,7 @@ impl SingletonJob {
     /// two runs for the same key when only some machines use `lock_per_key`. A machine without the option holds the
     /// job's lock for its whole run. A call waits for the job's lock for 10 seconds, or for the timeout of
     /// [`wait_for_lock`](Self::wait_for_lock) if that is longer. If the wait times out and the key still has to be run,
-    /// the call returns [`JobError::OtherKeyRunning`]. For machines with an older version of this crate, see
-    /// [Upgrading](crate::docs::upgrading).
+    /// the call returns [`JobError::OtherKeyRunning`].
     ///
     /// If a host vanishes while it records the start of a run, no run for another key can start until that host's
     /// [`idle_limit`](Self::idle_limit) has expired.

@@ -1,12 +1,12 @@
 //! Combines the ledger rows of one job, and determines which row describes the job's last period.
 //!
-//! Version 0.2.0 of this crate records a period only in the job row, and all versions before 0.2.1 overwrite that row
-//! whenever they run a key. The current version therefore writes the run of a period to two rows. One is the job row,
-//! where 0.2.0 looks for it. The other is the *period row*, which has a reserved key, so older versions treat it as an
-//! unrelated key and leave it alone.
+//! The run of a period is written to two rows: the job row, and the *period row*, which has a reserved key. If a job
+//! has periods, the runs of its keys are written to the job row only if they use `at_most_every`. The period row keeps
+//! the record of the last period when such a run overwrites the job row.
 //!
-//! If a job has periods, the current version does not write the runs of its keys to the job row, unless those runs use
-//! `at_most_every`.
+//! Stored runs without [flags](super::flags) follow other rules. Such a run is always in the job row, whether it was
+//! for a period or for a key, and never in the period row. So the period row may be missing, or may show an earlier
+//! period than the job row.
 
 use super::row::{Reader, Row};
 use crate::name::LockName;
@@ -49,8 +49,8 @@ impl Snapshot {
         self.reader().is_some_and(|reader| reader.autocommits)
     }
 
-    /// Returns whether the job has a period that was recorded in the format of this crate's current version. Periods
-    /// that only version 0.2.0 has run are not detected here.
+    /// Returns whether the period row or the job row's flags show that the job has periods. This does not detect a job
+    /// whose periods were all recorded without flags.
     pub(super) fn has_periods(&self) -> bool {
         self.period.is_some() || self.job.as_ref().and_then(Row::flags).is_some_and(|flags| flags.is_for_period)
     }
@@ -58,14 +58,14 @@ impl Snapshot {
     /// Returns the row with the last run that counts for a period. The result is the period row if all later runs were
     /// for keys. Otherwise it is the job row.
     ///
-    /// If version 0.2.0 has run a period and then a key, the key's run has overwritten the only record of that period.
-    /// The key's run then counts for the period, as it does in 0.2.0.
+    /// If a period and then a key were both recorded without flags, the key's run has overwritten the only record of
+    /// that period. The key's run then counts for the period.
     pub(super) fn last_period(&self) -> Option<&Row> {
         let job = self.job.as_ref()?;
         let runs_since = job.runs.saturating_sub(self.period.as_ref().map_or(0, |row| row.runs));
         let only_keys_ran_since = self.period.as_ref().is_some_and(|period| period.is_same_run(job))
             || job.flags().is_some_and(|flags| flags.is_for_key)
-            || job.old_key_runs.is_some_and(|runs| runs >= runs_since);
+            || job.unflagged_key_runs.is_some_and(|runs| runs >= runs_since);
         if only_keys_ran_since { self.period.as_ref() } else { Some(job) }
     }
 

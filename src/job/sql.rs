@@ -135,7 +135,6 @@ pub(super) struct Start {
     /// The start time of the run. If it is `None`, the server's time at the execution of the statement is used.
     pub(super) at: Option<SystemTime>,
     pub(super) host: String,
-    pub(super) is_upgraded: bool,
     /// The values for the job row, followed by the values for the key row or period row.
     pub(super) values: [Values; 2],
 }
@@ -166,46 +165,45 @@ pub(super) fn database() -> Fragment<Nullable<Binary>> {
 }
 
 pub(super) fn read(rows: Rows<'_>) -> Fragment<RowSqlType> {
-    select(raw("0"), raw("NULL"), sql("WHERE ? LIMIT 2", [rows.filter()]))
+    select(raw("NULL"), sql("WHERE ? LIMIT 2", [rows.filter()]))
 }
 
 /// Reads the job's row, the period row, and the row of the key.
 pub(super) fn snapshot(job: &str, key: Option<&str>, policy: &Policy) -> Fragment<RowSqlType> {
     let keys = list([raw("x''"), bytes(PERIOD_KEY)].into_iter().chain(key.map(bytes)));
+    let needs_key_runs = key.is_none() && policy.interval.is_none();
     select(
-        sql("IS_USED_LOCK(?) IS NULL", [bytes(job)]),
-        if key.is_some() || policy.interval.is_some() { raw("NULL") } else { old_key_runs(policy.period.is_some()) },
+        if needs_key_runs { unflagged_key_runs(policy.period.is_some()) } else { raw("NULL") },
         sql("WHERE job = ? AND job_key IN (?) LIMIT 3", [bytes(job), keys]),
     )
 }
 
 pub(super) fn read_all() -> Fragment<RowSqlType> {
-    select(raw("0"), old_key_runs(false), raw(ALL_IN_ORDER))
+    select(unflagged_key_runs(false), raw(ALL_IN_ORDER))
 }
 
 pub(super) fn unsuccessful_keys(job: &str) -> Fragment<RowSqlType> {
     let filter = "WHERE job = ? AND ? AND (ended_at IS NULL OR error IS NOT NULL) ?";
-    select(raw("0"), raw("NULL"), sql(filter, [bytes(job), is_key(), raw(ALL_IN_ORDER)]))
+    select(raw("NULL"), sql(filter, [bytes(job), is_key(), raw(ALL_IN_ORDER)]))
 }
 
 fn is_key() -> Fragment {
     sql("job_key NOT IN (x'', ?)", [bytes(PERIOD_KEY)])
 }
 
-/// Builds the expression for [`Row::old_key_runs`]. To evaluate the expression, the server has to read all keys of a
-/// job. It does so only if the job has periods and the job row has no flags. The flags are missing after an older
-/// version of this crate has run the job.
-fn old_key_runs(has_periods: bool) -> Fragment {
+/// Builds the expression for [`Row::unflagged_key_runs`]. To evaluate the expression, the server has to read all keys
+/// of a job. It does so only if the job has periods and the job row has no flags.
+fn unflagged_key_runs(has_periods: bool) -> Fragment {
     let others = || raw("FROM named_lock_ledger AS other WHERE job = named_lock_ledger.job");
     let period_start = || sql("(SELECT started_at ? AND job_key = ?)", [others(), bytes(PERIOD_KEY)]);
     let has_no_flags = || sql("(waived_run > runs AND waived_run MOD ? = runs) IS NOT TRUE", [number(flags::UNIT)]);
-    let old_keys = || sql("? AND ? AND ?", [others(), is_key(), has_no_flags()]);
+    let unflagged_keys = || sql("? AND ? AND ?", [others(), is_key(), has_no_flags()]);
     let has_periods = if has_periods { raw("TRUE") } else { sql("? IS NOT NULL", [period_start()]) };
     sql(
         "IF(job_key = x'' AND ? AND ? \
          AND EXISTS (SELECT 1 ? AND started_at = named_lock_ledger.started_at AND connection_id = named_lock_ledger.connection_id), \
          (SELECT CAST(SUM(runs) AS UNSIGNED) ? AND (started_at < ?) IS NOT TRUE), NULL)",
-        [has_no_flags(), has_periods, old_keys(), old_keys(), period_start()],
+        [has_no_flags(), has_periods, unflagged_keys(), unflagged_keys(), period_start()],
     )
 }
 
@@ -218,9 +216,10 @@ pub(super) fn has_no_key(row: &Row) -> Fragment<Bool> {
     sql(select, [time(row.started.0), number(row.connection_id), bytes(row.job()), is_key()]).returning()
 }
 
-/// Builds a query for [`Row`]s that works whether or not the ledger is upgraded. The query joins the ledger with a row
-/// of NULLs for the newer columns. A natural join takes a column from its right side only if the left side lacks it.
-fn select(is_lock_free: Fragment, old_key_runs: Fragment, rest: Fragment) -> Fragment<RowSqlType> {
+/// Builds a query for [`Row`]s. Jobs can't run on a ledger that is not upgraded, but its rows stay readable, so the
+/// query joins the ledger with a row of NULLs for the columns that the upgrade adds. A natural join takes a column from
+/// its right side only if the left side lacks it.
+fn select(unflagged_key_runs: Fragment, rest: Fragment) -> Fragment<RowSqlType> {
     // The variable `tx_isolation` is called `transaction_isolation` since MariaDB 11.1.1 and MySQL 5.7.20. On those
     // versions, one of the two executable comments inserts the new name, which turns the old name into a column alias.
     // MySQL and MariaDB each skip the comment that is meant for the other (MariaDB manual, "Comment Syntax").
@@ -228,11 +227,11 @@ fn select(is_lock_free: Fragment, old_key_runs: Fragment, rest: Fragment) -> Fra
          process_id, connection_id, tracked_run, attempt, ?, failures, key_lock, waived_run, \
          ?, CONNECTION_ID(), @@autocommit <> 0, \
          (SELECT @@session. /*M!110101 transaction_isolation AS */ /*!50720 transaction_isolation AS */ tx_isolation) \
-         <> 'READ-UNCOMMITTED', ?, ? \
+         <> 'READ-UNCOMMITTED', ? \
          FROM named_lock_ledger NATURAL LEFT JOIN (SELECT NULL AS tracked_run, NULL AS attempt, NULL AS succeeded_at, \
          NULL AS failures, NULL AS key_lock, NULL AS waived_run) AS missing ?";
     let times = list(["started_at", "counts_from", "ended_at"].map(micros));
-    sql(select, [times, micros("succeeded_at"), micros(NOW), is_lock_free, old_key_runs, rest]).returning()
+    sql(select, [times, micros("succeeded_at"), micros(NOW), unflagged_key_runs, rest]).returning()
 }
 
 /// Records the start of a run in `rows`, and inserts the rows that don't exist yet.
@@ -261,7 +260,7 @@ pub(super) fn start(rows: Rows<'_>, start: &Start) -> Fragment {
 /// default in a new row.
 fn start_columns(start: &Start, values: &Values) -> Vec<(&'static str, Option<Fragment>)> {
     let at = start.at.map_or(raw(NOW), time);
-    let mut columns = vec![
+    vec![
         ("runs", Some(number(values.runs))),
         ("started_at", Some(at.clone())),
         ("counts_from", Some(at)),
@@ -270,29 +269,23 @@ fn start_columns(start: &Start, values: &Values) -> Vec<(&'static str, Option<Fr
         ("host", Some(bytes(&start.host))),
         ("process_id", Some(number(std::process::id().into()))),
         ("connection_id", Some(raw("CONNECTION_ID()"))),
-    ];
-    if start.is_upgraded {
-        columns.extend([
-            ("tracked_run", Some(number(values.runs))),
-            ("attempt", Some(number(values.attempt))),
-            ("succeeded_at", values.succeeded.map(time)),
-            ("failures", values.failures.map(number)),
-            ("key_lock", Some(values.key_lock.as_ref().map_or(raw("NULL"), bytes))),
-            ("waived_run", Some(number(values.flags.encode(values.runs)))),
-        ]);
-    }
-    columns
+        ("tracked_run", Some(number(values.runs))),
+        ("attempt", Some(number(values.attempt))),
+        ("succeeded_at", values.succeeded.map(time)),
+        ("failures", values.failures.map(number)),
+        ("key_lock", Some(values.key_lock.as_ref().map_or(raw("NULL"), bytes))),
+        ("waived_run", Some(number(values.flags.encode(values.runs)))),
+    ]
 }
 
 /// Records the end of this session's run. The statement matches no row if another session has started a run in the
 /// meantime.
-pub(super) fn end(rows: Rows<'_>, error: Option<&str>, is_upgraded: bool) -> Fragment {
+pub(super) fn end(rows: Rows<'_>, error: Option<&str>) -> Fragment {
     let unlock = sql("key_lock = IF(job_key = ?, key_lock, NULL)", [bytes(PERIOD_KEY)]);
-    let tracked = match (is_upgraded, error) {
-        (false, _) => raw(""),
-        (true, None) => sql("succeeded_at = UTC_TIMESTAMP(6), failures = 0, ?, ", [unlock]),
+    let tracked = match error {
+        None => sql("succeeded_at = UTC_TIMESTAMP(6), failures = 0, ?, ", [unlock]),
         // Increment `failures` only while the run has no end, so that a retry does not count the failure twice.
-        (true, Some(_)) => sql("failures = failures + (ended_at IS NULL), ?, ", [unlock]),
+        Some(_) => sql("failures = failures + (ended_at IS NULL), ?, ", [unlock]),
     };
     sql(
         "UPDATE named_lock_ledger SET ?ended_at = UTC_TIMESTAMP(6), error = ? WHERE ? AND connection_id = CONNECTION_ID()",

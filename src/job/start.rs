@@ -15,27 +15,21 @@ use super::{
     snapshot::Snapshot,
     sql::{self, Rows, Start, Values},
 };
-use crate::{
-    driver::{Driver, retry::UNKNOWN_COLUMN},
-    section::outcome::Section,
-};
+use crate::{driver::Driver, section::outcome::Section};
 
 /// The longest pause between two queries while a call waits for its period to begin. It is well below the shortest idle
 /// limit, so the server does not close the waiting session.
 const MAX_PAUSE: Duration = Duration::from_millis(250);
 
-/// The age up to which a run without a key counts as the run of a period, if an older version of this crate recorded
-/// the run.
+/// The age up to which a run without a key counts as the run of a period, if the job row has no flags for that run.
 ///
 /// This is only an assumption. A run without a key appears in the job row but in no key row. The run of a key that has
 /// since been removed looks the same, so the ledger can't tell the two cases apart.
-const MAX_AGE_OF_OLD_PERIOD: Duration = Duration::from_secs(32 * 86_400);
+const MAX_AGE_OF_UNFLAGGED_PERIOD: Duration = Duration::from_secs(32 * 86_400);
 
 /// A run whose start has been recorded in the ledger.
 pub(super) struct Started {
     pub(super) run: JobRun,
-    /// Whether the ledger has the columns that its upgrade adds.
-    pub(super) is_upgraded: bool,
     /// Whether the start was also written to the job row.
     pub(super) is_in_job_row: bool,
 }
@@ -54,22 +48,13 @@ impl SingletonJob {
             None => (self.read_if_due::<D, C>(conn, autocommits).await?, None),
         };
         let is_in_job_row = self.depends_on_job_row() || !self.has_periods::<D, C>(conn, &snapshot).await?;
-        let values = self.start_values(&snapshot, is_in_job_row);
+        let values = self.start_values(&snapshot);
         let period = self.policy.periods().zip(at).map(|(periods, at)| periods.at(at));
         let run = JobRun { period, key: self.key.clone(), attempt: values[usize::from(self.key.is_some())].attempt };
         let rows = Rows { with_job_row: is_in_job_row, ..self.rows() };
-        let is_upgraded = snapshot.rows().all(Row::is_upgraded);
-        let mut start = Start { at, host: ledger::host(), is_upgraded, values };
-        while let Err(failed) = ledger::write::<D, C>(conn, &sql::start(rows, &start), snapshot.autocommits()).await {
-            // If the job had no row yet, we assumed that the ledger is upgraded. An "unknown column" error shows that
-            // the assumption was wrong. Retry with only the old columns, unless one of the job's options needs the new
-            // ones.
-            if failed.number != Some(UNKNOWN_COLUMN) || !start.is_upgraded || self.needs_upgrade() {
-                return Err(self.write_error(failed).into());
-            }
-            start.is_upgraded = false;
-        }
-        Ok(Started { run, is_upgraded: start.is_upgraded, is_in_job_row })
+        let start = sql::start(rows, &Start { at, host: ledger::host(), values });
+        ledger::write::<D, C>(conn, &start, snapshot.autocommits()).await.map_err(|failed| self.write_error(failed))?;
+        Ok(Started { run, is_in_job_row })
     }
 
     /// Unpacks the result of the section that held the [`start_lock`](Self::start_lock). An error of that section is
@@ -109,11 +94,12 @@ impl SingletonJob {
     /// Reads the job's rows, and returns them if the job is due. Otherwise returns the reason to skip the run.
     async fn read_if_due<D: Driver<C>, C>(&self, conn: &mut C, autocommits: bool) -> Result<Snapshot, Skip> {
         ledger::end_read::<D, C>(conn, autocommits).await.map_err(|failed| self.ledger_error(failed))?;
-        let mut snapshot = self.snapshot_for_run::<D, C>(conn).await?;
+        let mut snapshot = self.snapshot::<D, C>(conn).await?;
+        self.check_format(&snapshot)?;
         if self.may_run_under_other_lock(&snapshot) {
             self.skip_if_running::<D, C>(conn).await?;
             // The run under the other lock may have ended since the first read, so read its result.
-            snapshot = self.snapshot_for_run::<D, C>(conn).await?;
+            snapshot = self.snapshot::<D, C>(conn).await?;
         }
         let Verdict::NotDue(next) = self.verdict(&snapshot) else { return Ok(snapshot) };
         let ended = match snapshot.rows().any(Row::is_in_future) {
@@ -131,13 +117,13 @@ impl SingletonJob {
         unfinished.is_some_and(|row| ![self.lock_name(), self.job_lock()].contains(&snapshot.lock_of(row, self.name())))
     }
 
-    /// Returns whether the ledger shows that the job has run with periods, in any version of this crate. If so, the run
-    /// of a key must not overwrite the job row, unless that run uses `at_most_every`.
+    /// Returns whether the ledger shows that the job has run with periods. If so, the run of a key must not overwrite
+    /// the job row, unless that run uses `at_most_every`.
     async fn has_periods<D: Driver<C>, C>(&self, conn: &mut C, snapshot: &Snapshot) -> Result<bool, JobError> {
-        let is_recent = |row: &Row| row.reader.now.0 < row.started.0 + MAX_AGE_OF_OLD_PERIOD;
+        let is_recent = |row: &Row| row.reader.now.0 < row.started.0 + MAX_AGE_OF_UNFLAGGED_PERIOD;
         match &snapshot.job {
             _ if snapshot.has_periods() => Ok(true),
-            Some(row) if row.is_upgraded() && row.flags().is_none() && is_recent(row) => {
+            Some(row) if row.flags().is_none() && is_recent(row) => {
                 ledger::has_no_key::<D, C>(conn, row).await.map_err(|failed| self.ledger_error(failed))
             }
             _ => Ok(false),
@@ -145,11 +131,9 @@ impl SingletonJob {
     }
 
     /// Returns the values that the start of a run writes: first for the job row, then for the key row or period row.
-    fn start_values(&self, snapshot: &Snapshot, is_in_job_row: bool) -> [Values; 2] {
-        // Normally, `key_lock` is stored only if the lock differs from the job's name. But if the run is not
-        // written to the job row, we always store `key_lock`, because version 0.2.0 would otherwise consider the run
-        // abandoned.
-        let lock = Some(self.lock_name()).filter(|lock| lock != self.name() || !is_in_job_row);
+    fn start_values(&self, snapshot: &Snapshot) -> [Values; 2] {
+        // A NULL in `key_lock` stands for the lock that has the job's name.
+        let lock = Some(self.lock_name()).filter(|lock| lock != self.name());
         let next_run = |row: Option<&Row>| row.map_or(1, |row| row.runs.saturating_add(1));
         let values_after = |row: Option<&Row>, can_give_up: bool| {
             let attempt =

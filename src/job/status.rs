@@ -50,8 +50,8 @@ impl SingletonJob {
         }
     }
 
-    /// Returns the status of the run in `row`. Older versions of this crate don't record that a run was the last
-    /// allowed attempt, so `given_up` is also set if this job's own options allow no retry.
+    /// Returns the status of the run in `row`. A run without flags does not show whether it was the last allowed
+    /// attempt, so `given_up` is also set if this job's own options allow no retry.
     fn status_of(&self, row: &Row, holds_lock: bool) -> JobStatus {
         let mut status = row.status(holds_lock);
         status.given_up |=

@@ -40,13 +40,21 @@ fn the_printed_sql_upgrades_tables_that_doctor_reports_as_old() {
 fn init_apply_upgrades_the_tables_of_each_release() {
     for database in RELEASES.map(database_of) {
         let tool = |arguments: &[&str]| fixture::finish(fixture::tool_at(&database.url, arguments));
-        let (job, before) = (["run", &database.name, "--once-per", "1d", "--fenced", "true"], stored_rows(&database));
-        fixture::assert_one_message(&tool(&job).stderr, "run `named-lock init --apply`");
+        let jobs = [["--once-per", "1d"], ["--once-for", "key"]]
+            .map(|[option, value]| ["run", &database.name, option, value, "--fenced", "echo", "ran"]);
+        let before = stored_rows(&database);
+        for refused in jobs.map(|job| tool(&job)) {
+            assert_eq!((refused.status, &*refused.stdout), (69, ""));
+            fixture::assert_one_message(&refused.stderr, "needs an upgrade");
+            fixture::assert_one_message(&refused.stderr, "run `named-lock init --apply`");
+        }
         for _ in 0..2 {
             assert_eq!(tool(&["init", "--apply"]).status, 0);
             assert_eq!(stored_rows(&database), before);
         }
-        assert_eq!(tool(&job).status, 0);
+        for ran in jobs.map(|job| tool(&job)) {
+            assert_eq!((ran.status, &*ran.stdout), (0, "ran\n"));
+        }
     }
 }
 

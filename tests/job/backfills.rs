@@ -1,5 +1,4 @@
-//! Tests a job that runs both for keys and for periods under one name. `tests/install` also tests this kind of job
-//! alongside real processes of release 54a3d8e.
+//! Tests a job that runs both for keys and for periods under one name.
 
 use std::time::Duration;
 
@@ -15,9 +14,9 @@ fn jobs() -> [SingletonJob; 3] {
     [job.clone(), job.clone().once_per(DAY), job.once_for("last-friday")]
 }
 
-/// Records a run in the way that release 54a3d8e does. The run is written to the job's row, and also to the key's row
-/// unless `key` is empty.
-fn record_old_run(job: &SingletonJob, conn: &mut DbConnection, at: Duration, key: &str, succeeds: bool) {
+/// Records a run without flags, as in `tests/formats/written/54a3d8e.sql`. The run is written to the job's row, and
+/// also to the key's row unless `key` is empty.
+fn record_unflagged_run(job: &SingletonJob, conn: &mut DbConnection, at: Duration, key: &str, succeeds: bool) {
     set_clock(conn, at);
     let (job, now) = (job.name(), "UTC_TIMESTAMP(6)");
     let end = match succeeds {
@@ -94,14 +93,14 @@ fn making_a_key_due_or_removing_it_does_not_affect_the_period() {
 }
 
 #[test]
-fn a_key_run_by_an_old_release_does_not_change_when_the_period_is_due() {
+fn a_key_recorded_without_flags_does_not_change_when_the_period_is_due() {
     let (database, [job, daily, _]) = (database_with_ledger(), jobs());
     let mut conn = database.connect();
     for day in 0..3 {
-        record_old_run(&job, &mut conn, day * DAY, &day.to_string(), true);
+        record_unflagged_run(&job, &mut conn, day * DAY, &day.to_string(), true);
         let success = set_clock(&mut conn, day * DAY + HOUR);
         assert_eq!(assert_runs(&daily, &mut conn).attempt, 1);
-        record_old_run(&job, &mut conn, day * DAY + 2 * HOUR, "fails", false);
+        record_unflagged_run(&job, &mut conn, day * DAY + 2 * HOUR, "fails", false);
         let done = not_before(time(DAY + day * DAY));
         assert_eq!(count_round_trips(&mut conn, |conn| assert_eq!(run(&daily, conn).unwrap(), done)), 3);
         assert_eq!(database.health(&job), (Some(success), 0));
@@ -112,15 +111,15 @@ fn a_key_run_by_an_old_release_does_not_change_when_the_period_is_due() {
 }
 
 #[test]
-fn a_period_run_by_an_old_release_stays_done_after_runs_for_keys() {
+fn a_period_recorded_without_flags_stays_done_after_runs_for_keys() {
     let (database, [job, daily, key]) = (database_with_ledger(), jobs());
     let mut conn = database.connect();
     for today in [Duration::ZERO, 2 * DAY] {
-        record_old_run(&job, &mut conn, today, "", true);
+        record_unflagged_run(&job, &mut conn, today, "", true);
         set_clock(&mut conn, today + HOUR);
         run_and_fail(&key, &mut conn);
         assert_eq!(run(&daily, &mut conn).unwrap(), not_before(time(today + DAY)));
-        record_old_run(&job, &mut conn, today + 2 * HOUR, &format!("{today:?}"), true);
+        record_unflagged_run(&job, &mut conn, today + 2 * HOUR, &format!("{today:?}"), true);
         assert_eq!(run(&daily, &mut conn).unwrap(), not_before(time(today + DAY)));
         set_clock(&mut conn, today + DAY);
         assert_runs(&daily, &mut conn);
@@ -128,14 +127,14 @@ fn a_period_run_by_an_old_release_stays_done_after_runs_for_keys() {
 }
 
 #[test]
-fn a_job_with_only_keys_updates_the_status_that_an_old_release_recorded() {
+fn a_job_with_only_keys_updates_a_status_that_was_recorded_without_flags() {
     let (database, [job, _, key]) = (database_with_ledger(), jobs());
     let mut conn = database.connect();
-    record_old_run(&job, &mut conn, HOUR, "old", true);
+    record_unflagged_run(&job, &mut conn, HOUR, "old", true);
     run_and_fail(&key, &mut conn);
     assert_eq!(database.health(&job), (Some(time(HOUR)), 1));
 
-    record_old_run(&job, &mut conn, DAY, "removed", true);
+    record_unflagged_run(&job, &mut conn, DAY, "removed", true);
     let now = set_clock(&mut conn, 40 * DAY);
     job.remove_keys_older_than(&mut conn, DAY).unwrap();
     assert_runs(&key, &mut conn);

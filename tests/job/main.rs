@@ -21,7 +21,7 @@ mod names;
 #[cfg(feature = "async")]
 mod nonblocking;
 mod not_due_without_lock;
-mod old_table;
+mod outdated_ledger;
 mod per_database;
 mod periods;
 mod processes;

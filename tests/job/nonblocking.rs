@@ -258,9 +258,7 @@ async fn a_run_that_is_dropped_during_its_closure_is_abandoned_and_frees_its_loc
     let (database, job) = (database_with_ledger(), hourly("dropped"));
     let mut conn = connect_to(&database.tcp_url()).await;
     let has_started = AtomicBool::new(false);
-    // On diesel-async 0.9, `has_started.load` would resolve to `RunQueryDsl::load`.
-    let begun =
-        || AtomicBool::load(&has_started, Ordering::Relaxed) && job_state(&database, &job) == Some(JobState::Running);
+    let begun = || has_started.load(Ordering::Relaxed) && job_state(&database, &job) == Some(JobState::Running);
     let work = async |_: &mut AsyncDbConnection| {
         has_started.store(true, Ordering::Relaxed);
         tokio::time::sleep(NEVER).await;
@@ -418,10 +416,11 @@ async fn keys_run_in_parallel_only_with_key_locks_and_can_be_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn on_the_old_table_only_new_options_are_refused() {
-    let (database, job) = (testkit::formats::database_of("915f84b"), hourly("old"));
+async fn a_job_fails_on_an_outdated_ledger_and_runs_after_the_upgrade() {
+    let (database, job) = (testkit::formats::database_of("915f84b"), hourly("outdated"));
     let mut conn = connect_to(&database.tcp_url()).await;
-    assert!(matches!(run(&job.clone().max_attempts(2), &mut conn).await, Err(JobError::OutdatedLedger { .. })));
+    assert!(matches!(run(&job, &mut conn).await, Err(JobError::OutdatedLedger { .. })));
+    conn.batch_execute(crate::database::UPGRADE).await.unwrap();
     let timeout =
         async |conn: &mut _| Ok::<_, Error>(number(conn, "SELECT CAST(@@wait_timeout AS SIGNED) AS number").await);
     assert_eq!(job.clone().idle_limit(HOUR).run(&mut conn, timeout).await, Ok(JobOutcome::Ran(3600)));
@@ -465,9 +464,7 @@ async fn run_within_can_be_spawned_and_frees_its_lock_if_it_is_dropped() {
         has_started.store(true, Ordering::Relaxed);
         std::future::pending::<Result<(), Error>>().await
     };
-    // On diesel-async 0.9, `has_started.load` would resolve to `RunQueryDsl::load`.
-    let begun =
-        || AtomicBool::load(&has_started, Ordering::Relaxed) && last_run(&database, &job).state == JobState::Running;
+    let begun = || has_started.load(Ordering::Relaxed) && last_run(&database, &job).state == JobState::Running;
     drop_when(job.run_within(&mut shop, |shop| &mut shop.0, work), "the work to begin", begun).await;
     assert_free_soon(job.name().as_str());
 
@@ -502,7 +499,6 @@ async fn dropping_a_run_before_it_acquires_the_lock_makes_the_pools_ping_fail() 
         if poll_at_most(polls, run(&job, &mut conn)).await.is_some() {
             break;
         }
-        // The ping of diesel-async 0.9 does not check its result, so the first ping may accept the job's response.
-        assert!(conn.ping(&Verified).await.and(conn.ping(&Verified).await).is_err(), "after {polls} polls");
+        assert!(conn.ping(&Verified).await.is_err(), "after {polls} polls");
     }
 }

@@ -1,4 +1,4 @@
-//! Tests that a job which is not due skips acquiring its lock, but only if the result would be the same with the lock.
+//! Tests that a job which is not due skips acquiring its lock, but only if the ledger proves that it is not due.
 
 use diesel::{connection::SimpleConnection, prelude::*};
 use diesel_named_lock::{
@@ -21,24 +21,39 @@ fn is_not_due(outcome: &JobOutcome<()>) -> bool {
 }
 
 #[test]
-fn a_job_that_is_not_due_is_busy_while_another_session_holds_its_lock() {
+fn while_another_session_holds_its_lock_a_job_is_busy_only_if_it_is_due() {
     let database = database_with_ledger();
-    let (mut conn, job) = (database.connect(), finished_hourly_job(&database));
-    let elsewhere = hold_elsewhere(job.name().as_str());
-    match run(&job, &mut conn).unwrap() {
-        JobOutcome::Busy(Some(holder)) => assert_eq!(holder.connection_id, elsewhere.id),
-        other => panic!("{other:?}"),
+    for job in [job("interval").at_most_every(HOUR), job("key").once_for(1), job("period").once_per(DAY)] {
+        let mut conn = database.connect();
+        set_clock(&mut conn, HOUR);
+        assert_runs(&job, &mut conn);
+        let not_due = run(&job, &mut conn).unwrap();
+        assert!(matches!(not_due, JobOutcome::NotDue { .. }), "{not_due:?}");
+        let elsewhere = hold_elsewhere(job.name().as_str());
+        assert_eq!(run(&job, &mut conn).unwrap(), not_due);
+        job.make_due(&mut conn).unwrap();
+        match run(&job, &mut conn).unwrap() {
+            JobOutcome::Busy(Some(holder)) => assert_eq!(holder.connection_id, elsewhere.id),
+            other => panic!("{other:?}"),
+        }
     }
-    drop(elsewhere);
-    assert_free_soon(job.name().as_str());
-    assert!(is_not_due(&run(&job, &mut conn).unwrap()));
 }
 
 #[test]
-fn a_job_that_is_not_due_is_refused_inside_a_section_over_its_lock() {
+fn a_finished_key_is_not_due_while_another_key_runs() {
+    let (database, job) = (database_with_ledger(), job("keys"));
+    let (mut conn, finished) = (database.connect(), job.clone().once_for(1));
+    assert_runs(&finished, &mut conn);
+    during_run(&job.once_for(2), &database, || assert_eq!(run(&finished, &mut conn).unwrap(), NEVER_AGAIN));
+}
+
+#[test]
+fn inside_a_section_over_its_lock_a_job_is_refused_only_if_it_is_due() {
     let database = database_with_ledger();
     let (mut conn, job) = (database.connect(), finished_hourly_job(&database));
     assert_eq!(get_lock(&mut conn, job.name().as_str(), 0), Some(1));
+    assert!(is_not_due(&run(&job, &mut conn).unwrap()));
+    job.make_due(&mut conn).unwrap();
     let refused = run(&job, &mut conn);
     assert!(matches!(refused, Err(JobError::Lock(NamedLockError::AlreadyHeld { .. }))), "{refused:?}");
 }

@@ -1,5 +1,4 @@
-//! Tests that upgrading the tables of earlier releases keeps every row, and stays compatible with processes of those
-//! releases.
+//! Tests that upgrading the tables of earlier releases keeps every row and its meaning.
 
 use std::{fmt::Write, fs, thread, time::Duration};
 
@@ -259,13 +258,17 @@ fn the_versions_of_the_first_release_do_not_hide_the_last_migration_of_an_applic
     assert_eq!(stored_rows(&database).len(), 5);
 }
 
-/// This test uses only the old releases' migrations. `tests/install/run` also runs the old releases' code.
 #[test]
-fn an_old_process_finds_nothing_pending_after_the_upgrade() {
-    for release in ALL_RELEASES {
-        let database = database_of(release);
-        upgrade(&database);
-        assert!(!database.connect().has_pending_migration(migrations_of(release)).unwrap());
+fn jobs_run_once_the_migrations_that_their_error_names_have_run() {
+    for release in RELEASES {
+        for upgrade in [upgrade, upgrade_by_copied_folders] {
+            let (database, job) = (database_of(release), SingletonJob::new(unique_name("job")).unwrap().once_for(1));
+            let run = || job.run(&mut database.connect(), |_| Ok::<_, JobError>(()));
+            let error = run().unwrap_err().to_string();
+            assert!(error.contains("migration::MIGRATIONS") && error.contains("`migrations/`"), "{error}");
+            upgrade(&database);
+            assert_eq!(run().unwrap(), JobOutcome::Ran(()));
+        }
     }
 }
 

@@ -85,9 +85,11 @@ impl From<JobError> for Failure {
                 Self { status: exit_status::NOT_ACQUIRED, text }
             }
             JobError::OtherKeyRunning { .. } => Self { status: exit_status::NOT_ACQUIRED, text: error.to_string() },
-            JobError::NoLedger { job, .. } | JobError::OutdatedLedger { job, .. } => {
-                Self::no_ledger(format!("job `{job}`"), "SELECT, INSERT, UPDATE")
-            }
+            JobError::NoLedger { job, .. } => Self::no_ledger(format!("job `{job}`"), "SELECT, INSERT, UPDATE"),
+            JobError::OutdatedLedger { job, .. } => Self::unavailable(format!(
+                "job `{job}` has not run: the table `named_lock_ledger` needs an upgrade, which keeps all rows; as an \
+                 administrator, run `named-lock init --apply`"
+            )),
             JobError::NotRecorded { job, source, .. } => Self::unavailable(format!(
                 "job `{job}` has run and succeeded, but its ledger did not confirm that: {source}; {RECORD_SUCCESS}"
             )),

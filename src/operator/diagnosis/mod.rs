@@ -130,7 +130,7 @@ fn outdated_tables(facts: &Facts) -> Vec<Finding> {
                 "Grant SELECT on it, or check with the application's account.",
             ),
             ("named_lock_fences", _) => ("has an old format, on which `fence::check` fails", UPGRADE),
-            _ => ("has an old format, on which jobs with periods, retries or locks per key fail", UPGRADE),
+            _ => ("has an old format, on which jobs fail", UPGRADE),
         };
         finding(Topic::TableFormat, Severity::Warning, format!("The table `{name}` {meaning}."), advice)
     };

@@ -57,8 +57,8 @@ impl ClientOptions {
         if self.get("protocol").is_some_and(|protocol| protocol.eq_ignore_ascii_case("tcp")) {
             return None;
         }
-        // Earlier versions of this program use TCP when `means_tcp` is true. Don't switch those cases to the system's
-        // default socket, which may belong to a different server.
+        // Use TCP when `means_tcp` is true, because the system's default socket may belong to a different server than
+        // the one that these settings describe.
         let has_credentials = self.get("password").or(self.get("ssl_cert")).is_some();
         let means_tcp = has_url || self.get("port").is_some() || (self.get("host").is_some() && has_credentials);
         self.get("socket").map(Into::into).or_else(|| system::socket().filter(|_| !means_tcp))
