@@ -1,10 +1,10 @@
 //! The steps of a job's run. Blocking and async jobs share this code. The callers in `blocking` and `nonblocking`
 //! acquire the locks and run the closure.
 //!
-//! Every run holds the job's lock while it reads the ledger and records its start. A
-//! run with `lock_per_key` acquires its key lock first, and stores the name of the key lock in the key's row. The run
-//! releases the job's lock once the start is recorded. Whoever holds the job's lock can therefore find every run in
-//! progress, so machines with and without `lock_per_key` never run the same key at once.
+//! Every run holds the job's lock while it reads the ledger and records its start. A run with `lock_per_key` acquires
+//! its key lock first, and stores the name of the key lock in the key's row. The run releases the job's lock once the
+//! start is recorded. Whoever holds the job's lock can therefore find every run in progress, so machines with and
+//! without `lock_per_key` never run the same key at once.
 
 use std::{
     any::Any,
@@ -141,8 +141,9 @@ impl SingletonJob {
         Ok((self.resolve_database::<D, C>(conn).await?, autocommits))
     }
 
-    /// Reads the ledger without acquiring the lock, and returns a [`Skip`] if the job is certainly not due or the ledger
-    /// is not upgraded. Otherwise returns whether the session is known to have autocommit on and no open transaction.
+    /// Reads the ledger without acquiring the lock, and returns a [`Skip`] if the job is certainly not due or the
+    /// ledger is not upgraded. Otherwise returns whether the session is known to have autocommit on and no open
+    /// transaction.
     ///
     /// The read must not see stale or uncommitted rows, so any transaction that raw SQL has begun is committed first.
     /// The `COMMIT` is always sent, because MySQL has no variable that shows whether a transaction is open.

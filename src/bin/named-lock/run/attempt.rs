@@ -255,8 +255,8 @@ impl Attempt<'_> {
     }
 
     async fn token(&self, conn: &mut AsyncMysqlConnection, held: &LockName) -> Result<String, Failure> {
-        // With an explicit `--exclusive`, the fencing tokens are counted under the name `NAME:shared#wait`. That name is
-        // part of the stored format, because the tokens would start at 1 again under any other name.
+        // With an explicit `--exclusive`, the fencing tokens are counted under the name `NAME:shared#wait`. That name
+        // is part of the stored format, because the tokens would start at 1 again under any other name.
         let turnstile = LockName::new(format!("{held}:shared#wait")).ok().filter(|_| self.options.exclusive);
         match fence::next_token(conn, turnstile.as_ref().unwrap_or(held)).await {
             Ok(token) => Ok(token.to_string()),
