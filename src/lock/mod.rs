@@ -59,6 +59,7 @@ pub struct NamedLock {
     slots: Option<Arc<Slots>>,
     pub(crate) timeout: Timeout,
     pub(crate) reentrant: bool,
+    pub(crate) allows_read_only: bool,
     pub(crate) idle_limit: Option<Duration>,
     prepares_transaction: bool,
 }
@@ -140,7 +141,15 @@ impl NamedLock {
 
     const fn of(names: Names) -> Self {
         let timeout = Timeout::After(Self::DEFAULT_TIMEOUT);
-        Self { names, slots: None, timeout, reentrant: false, idle_limit: None, prepares_transaction: false }
+        Self {
+            names,
+            slots: None,
+            timeout,
+            reentrant: false,
+            allows_read_only: false,
+            idle_limit: None,
+            prepares_transaction: false,
+        }
     }
 
     /// Creates the `NamedLock` that represents a permit or a shared lock. A section that uses it acquires some or all
@@ -256,6 +265,21 @@ impl NamedLock {
         self
     }
 
+    /// Allows a section to lock on a read-only server, such as a replica.
+    ///
+    /// Each server has its own named locks, so a lock on a replica excludes only the sessions of that replica. Use this
+    /// option only if all users of the lock connect to the same server, whichever server is the primary.
+    ///
+    /// ```
+    /// # use diesel_named_lock::NamedLock;
+    /// // One report at a time on each replica.
+    /// static REPORT: NamedLock = NamedLock::from_static("shop:report").allow_read_only();
+    /// ```
+    pub const fn allow_read_only(mut self) -> Self {
+        self.allows_read_only = true;
+        self
+    }
+
     /// Sets how long the session may be idle during the section before the server closes the session and frees its
     /// locks.
     ///
@@ -318,9 +342,9 @@ impl NamedLock {
 
     /// Validates the options and turns them into a request to acquire the lock. The timeout starts with this call.
     pub(crate) fn request(&self) -> Result<Request, NamedLockError> {
-        let Self { timeout, reentrant, .. } = *self;
+        let Self { timeout, reentrant, allows_read_only, .. } = *self;
         let idle_limit = self.idle_limit.map(IdleLimit::new).transpose()?;
         let slots = self.slots.clone();
-        Ok(Request { deadline: timeout.start(), first_wait: timeout, reentrant, idle_limit, slots })
+        Ok(Request { deadline: timeout.start(), first_wait: timeout, reentrant, allows_read_only, idle_limit, slots })
     }
 }

@@ -47,7 +47,7 @@ where
     let seen = one.query_with_timeout(move |conn| {
         let mut other_conn = other.pool.get_timeout(other.answer_within).ok()?;
         let name = LockName::unused("same server");
-        let lock = NamedLock::new(&name).ok()?.timeout(Duration::ZERO);
+        let lock = NamedLock::new(&name).ok()?.timeout(Duration::ZERO).allow_read_only();
         let seen = lock.section(conn, |_| {
             ready(who_holds::<Blocking, _>(&mut other_conn, &name)).is_ok_and(|holder| !holder.is_free())
         });

@@ -362,7 +362,7 @@ where
         let ConnectionState::Connected(conn) = std::mem::replace(&mut self.state, ConnectionState::NoConnection) else {
             return failed("its connection was lost");
         };
-        let mut lock = self.shared.lock.clone();
+        let mut lock = self.shared.lock.clone().allow_read_only();
         lock.timeout = timeout;
         let acquired = lock.acquire_without_holder_query(conn);
         // The wait for the lock may have been long, but the session was not idle during it. Schedule the next check

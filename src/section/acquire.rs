@@ -46,6 +46,7 @@ pub(crate) struct Request {
     /// be a whole number of seconds. MySQL supports whole seconds best.
     pub(crate) first_wait: Timeout,
     pub(crate) reentrant: bool,
+    pub(crate) allows_read_only: bool,
     pub(crate) idle_limit: Option<IdleLimit>,
     /// The slots of permits or of a shared lock. If this is set, the section acquires some or all of these slots
     /// instead of the tracker's names.

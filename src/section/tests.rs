@@ -183,7 +183,7 @@ fn section(conn: &mut FakeConnection, case: Case, names: &Names, works: &[Work])
         Timeout::After(time) if time < Duration::from_millis(1) => Instant::now() - time,
         _ => Instant::now() + Duration::from_secs(86_400),
     });
-    let request = Request { deadline, first_wait: timeout, reentrant, idle_limit, slots };
+    let request = Request { deadline, first_wait: timeout, reentrant, allows_read_only: false, idle_limit, slots };
     let mut tracker = LockTracker::new(names.clone());
     let mut work = None;
     let run = || {

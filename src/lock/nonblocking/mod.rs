@@ -125,6 +125,13 @@ impl NamedLock {
         self
     }
 
+    /// Allows a section to lock on a read-only server. See the blocking
+    /// [`NamedLock::allow_read_only`](crate::NamedLock::allow_read_only) for details.
+    pub const fn allow_read_only(mut self) -> Self {
+        self.0.allows_read_only = true;
+        self
+    }
+
     /// Sets how long the session may be idle while it holds the lock. See the blocking
     /// [`NamedLock::idle_limit`](crate::NamedLock::idle_limit) for details.
     pub const fn idle_limit(mut self, limit: Duration) -> Self {
