@@ -9,8 +9,7 @@ use diesel::{
 
 use crate::statement::backend::NamedLockBackend;
 
-/// The SQL type in which queries return times, as microseconds since 1970. The queries don't return a `DATETIME`,
-/// because Diesel before 2.3.2 can't read that type with libmariadb.
+/// The SQL type in which queries return times, as microseconds since 1970.
 pub(super) type Micros = BigInt;
 
 /// A point in time according to the server's clock. The ledger stores such times in UTC.
