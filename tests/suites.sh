@@ -35,7 +35,7 @@ solo_suite=timeouts
 ci_release_tests=(
     "behaviour facts:: waiting:: interrupted:: names:: several:: session_settings:: errors::"
     "cli outages:: authentication:: challenges::" "fence tokens:: checks::"
-    "job keys:: periods:: maintenance::" "leadership terms::" "migration own_tables:: upgrade:: restored::"
+    "job keys:: periods:: maintenance::" "leadership terms::" "migration own_tables:: upgrade:: restored:: marks:: no_repair::"
     "operator listing:: report:: privileges::" "permits holders:: shared::" "quorum costs::"
     "timeouts timeout"
 )

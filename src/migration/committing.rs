@@ -34,7 +34,7 @@ impl<C: AnyConnection + MigrationHarness<C::Backend>> Committing<'_, C> {
         let Err(first) = ready(commit::<Blocking, C>(self.conn)) else { return Ok(()) };
         cache::clear(self.conn);
         ready(commit_with_retry::<Blocking, C>(self.conn)).map_err(|failed| failed.error)?;
-        if self.conn.applied_migrations()?.contains(version) == applied { Ok(()) } else { Err(first.into()) }
+        if self.applied_migrations()?.contains(version) == applied { Ok(()) } else { Err(first.into()) }
     }
 
     /// Runs `step`, and retries it after an error if the server is a Galera node. `step` must be safe to repeat.
@@ -82,6 +82,10 @@ impl<C: AnyConnection + MigrationHarness<C::Backend>> MigrationHarness<C::Backen
     }
 
     fn applied_migrations(&mut self) -> Result<Vec<MigrationVersion<'static>>> {
-        self.retry_on_galera(|harness| harness.conn.applied_migrations())
+        self.retry_on_galera(|harness| {
+            // Diesel's method creates the table, but `sql_select_limit` can cut its list short.
+            harness.conn.applied_migrations()?;
+            Ok(ready(applied_versions::<Blocking, C>(harness.conn))?)
+        })
     }
 }

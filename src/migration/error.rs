@@ -1,14 +1,18 @@
 //! The error type for migrations.
 
-use std::{error::Error, fmt, time::Duration};
+use std::{
+    error::Error,
+    fmt,
+    time::{Duration, SystemTime},
+};
 
 use diesel::{migration::MigrationVersion, result::Error::DatabaseError};
 
-use super::versions;
+use super::{step::Step, versions};
 use crate::error::NamedLockError;
 
 /// An error from running or reverting migrations. The variants [`Failed`](Self::Failed) and [`Lost`](Self::Lost) list
-/// the migrations that were completed.
+/// the migrations that were completed. The `Debug` output contains the message.
 ///
 /// ```no_run
 /// # use std::time::Duration;
@@ -19,12 +23,12 @@ use crate::error::NamedLockError;
 /// # fn start(conn: &mut MysqlConnection) {
 /// match conn.run_pending_migrations_locked(MIGRATIONS, Duration::from_secs(600)) {
 ///     Ok(ran) => println!("{} migrations run", ran.len()),
-///     Err(error @ MigrationError::Failed { .. }) => eprintln!("the database may need a repair: {error}"),
+///     Err(error @ MigrationError::Unfinished { .. }) => eprintln!("the database needs a repair: {error}"),
 ///     Err(error) => eprintln!("{error}"),
 /// }
 /// # }
 /// ```
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum MigrationError {
     /// The lock was not acquired. No migration has run, and nothing is held. If you call the free functions inside your
@@ -47,21 +51,71 @@ pub enum MigrationError {
         r#source: Box<dyn Error + Send + Sync>,
     },
 
-    /// A migration failed, or its session was killed in the middle of it. **A part of it may be in place**: MySQL
-    /// commits each `CREATE`, `ALTER` and `DROP` by itself.
-    ///
-    /// **Don't retry before you have [repaired the database](crate::docs::migrations#repairing-a-failed-migration).**
-    /// The next run starts this migration from its beginning, which can change the data twice. Another revert or redo
-    /// may revert the previous migration. The error's message warns against a retry, but its `Debug` output does not.
+    /// Diesel's table can't record a migration's version, or can't tell it from another version. Nothing has run.
+    #[error("no migration was run or reverted, because of migration {name}: {reason}")]
+    #[non_exhaustive]
+    InvalidVersion {
+        /// The full name of the migration.
+        name: String,
+        /// What is wrong with its version, and what to do.
+        reason: String,
+    },
+
+    /// A redo was refused, because a migration with a higher version is pending, as it is after that migration has
+    /// failed. The redo would have reverted the migration before it. Nothing has run.
+    #[error(
+        "the redo was refused, because it would revert {name}, while the newer migration {pending} is pending; to \
+         apply {pending}, run the pending migrations"
+    )]
+    #[non_exhaustive]
+    NewerPending {
+        /// The full name of the applied migration with the highest version.
+        name: String,
+        /// The full name of the pending migration.
+        pending: String,
+    },
+
+    /// An earlier attempt to run or revert a migration did not finish, and may have partly taken effect. This call has
+    /// run and reverted nothing. The error is not transient: it lasts until you have [repaired the
+    /// database](crate::docs::migrations#repairing-a-failed-migration) and cleared the attempt's mark.
+    #[error(
+        "no migration was run or reverted, because the attempt to {step} {} that began at {} did not \
+         finish, and may have partly taken effect; look for its error in the logs from that time, and follow \
+         {REPAIR_GUIDE}, which ends with: {clear}",
+        match name {
+            Some(name) => format!("migration {name} (version {version})"),
+            None => format!("another build's migration (version {version})"),
+        },
+        humantime::format_rfc3339_seconds(*.began)
+    )]
+    #[non_exhaustive]
+    Unfinished {
+        /// Whether the migration was being run or reverted.
+        step: Step,
+        /// The version of the migration. If `name` is `None`, a hash replaces a version that is long or not
+        /// alphanumeric.
+        version: MigrationVersion<'static>,
+        /// The full name of the migration, or `None` if this call's source does not contain the migration.
+        name: Option<String>,
+        /// When the attempt began, in whole seconds and by the clock of the host that made it.
+        began: SystemTime,
+        /// The statement that clears the mark, as the last step of the repair.
+        clear: String,
+    },
+
+    /// A migration failed, or its session ended in the middle of it. MySQL commits each `CREATE`, `ALTER` and `DROP` by
+    /// itself, so a part of the migration may be in place. In that case, later calls return
+    /// [`Unfinished`](Self::Unfinished) instead of repeating it.
     ///
     /// If you called a method of [`MigrationExt`](super::MigrationExt), it has killed the session, because the
     /// session's state is unknown. Use a new connection.
     #[error(
-        "migration {name} failed to {step} (version {version}; {} before it: {}): {source}; {}",
+        "migration {name} failed to {step} (version {version}; {} before it: {}){}: {source}; {}",
         // A redo has reverted the migration that it then fails to run.
         if *step == Step::Revert || done.contains(version) { "reverted" } else { "completed" },
         listed(.done),
-        advice(*.step, .version)
+        .statement.map_or_else(String::new, |number| format!(" at statement {number}")),
+        advice(*.step, .version, *.aftermath)
     )]
     #[non_exhaustive]
     Failed {
@@ -74,6 +128,11 @@ pub enum MigrationError {
         /// The versions of the migrations that this call ran or reverted before the failure, in the order of
         /// execution.
         done: Vec<MigrationVersion<'static>>,
+        /// The number of the statement that failed, counted from 1 within its file. This is `None` if the number is
+        /// unknown, as it is after a lost connection, and for a migration in Rust.
+        statement: Option<u32>,
+        /// What the migration has left in the database.
+        aftermath: Aftermath,
         /// The error from the server or the harness.
         r#source: Box<dyn Error + Send + Sync>,
     },
@@ -90,6 +149,12 @@ pub enum MigrationError {
 }
 
 impl MigrationError {
+    /// Returns whether the call has run nothing, and may succeed if you repeat it unchanged. That is the case if
+    /// acquiring the lock failed with a [transient](NamedLockError::is_transient) error, such as a timeout.
+    pub fn is_transient(&self) -> bool {
+        matches!(self, Self::Lock(error) if error.is_transient())
+    }
+
     pub(super) fn unplanned(source: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
         Self::Unplanned { source: source.into() }
     }
@@ -109,44 +174,68 @@ impl MigrationError {
     }
 }
 
-/// Whether a migration was being run or reverted when it [failed](MigrationError::Failed).
-///
-/// ```
-/// use diesel_named_lock::migration::Step;
-///
-/// assert_eq!(Step::Revert.to_string(), "revert");
-/// ```
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Step {
-    /// The migration was being run (its `up.sql`).
-    Run,
-    /// The migration was being reverted (its `down.sql`).
-    Revert,
-}
-
-impl fmt::Display for Step {
+/// Shows the message, because `unwrap` and `?` in `main` print nothing else.
+impl fmt::Debug for MigrationError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Run => "run",
-            Self::Revert => "revert",
-        })
+        let variant = match self {
+            Self::Lock(_) => "Lock",
+            Self::NoDatabase => "NoDatabase",
+            Self::Unplanned { .. } => "Unplanned",
+            Self::InvalidVersion { .. } => "InvalidVersion",
+            Self::NewerPending { .. } => "NewerPending",
+            Self::Unfinished { .. } => "Unfinished",
+            Self::Failed { .. } => "Failed",
+            Self::Lost { .. } => "Lost",
+        };
+        write!(f, "{variant}: {self}")
     }
 }
 
+/// What a [failed](MigrationError::Failed) migration has left in the database. The error's message gives the matching
+/// advice.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Aftermath {
+    /// The migration has changed nothing, or was rolled back completely. It needs no repair.
+    Unchanged,
+    /// The migration has changed nothing, but its mark could not be removed, for example because the connection was
+    /// lost.
+    UnchangedButMarked,
+    /// The migration may have partly taken effect, so its mark stays until the
+    /// [repair](crate::docs::migrations#repairing-a-failed-migration). If the connection was lost, the next call may
+    /// still find that no repair is needed.
+    Marked,
+    /// The migration may have partly taken effect, but is [safe to
+    /// repeat](crate::docs::migrations#a-migration-that-is-safe-to-repeat), as this crate's own migrations are.
+    Repeatable,
+}
+
+const REPAIR_GUIDE: &str = "docs/migrations.md#repairing-a-failed-migration in diesel-named-lock";
+
 /// Returns the advice that ends the message of a failed migration.
-///
-/// The failed step may be half of a redo. Once `version` is no longer recorded, repeating that call would revert the
-/// previous migration, so the advice is never just to try again.
-fn advice(step: Step, version: &MigrationVersion<'_>) -> &'static str {
-    if step == Step::Run && versions::is_own(version) {
-        "keep the tables of diesel-named-lock, which hold its tokens and runs; its current migrations are safe to \
-         repeat, so remove the cause (such as a long transaction, a copy of its old SQL, or an upgrade without \
-         `GRANT CREATE, ALTER, SELECT` on these tables) and run the pending migrations on a new connection, never a \
-         redo"
-    } else {
-        "this or an earlier attempt may have partly taken effect, so a retry can damage data; stop all migrating \
-         processes, and change nothing until you have read docs/migrations.md#repairing-a-failed-migration in \
-         diesel-named-lock"
+fn advice(step: Step, version: &MigrationVersion<'_>, aftermath: Aftermath) -> String {
+    // A failed run may be the second half of a redo, which can't be repeated.
+    let retry = match step {
+        Step::Run => "run the pending migrations",
+        Step::Revert => "repeat the call",
+    };
+    match aftermath {
+        Aftermath::Unchanged => format!("it has changed nothing, so remove the cause and {retry} on a new connection"),
+        Aftermath::UnchangedButMarked => format!(
+            "it has changed nothing, so remove the cause and {retry} on a new connection; if that is refused, execute \
+             the `DELETE` that the refusal prints"
+        ),
+        Aftermath::Marked => {
+            format!("it may have partly taken effect, and in that case is not repeated; follow {REPAIR_GUIDE}")
+        }
+        Aftermath::Repeatable if versions::is_own(version) => format!(
+            "keep the tables of diesel-named-lock, which hold its tokens and runs; its current migrations are safe to \
+             repeat, so remove the cause (such as a long transaction, a copy of its old SQL, or an upgrade without \
+             `GRANT CREATE, ALTER, SELECT` on these tables) and {retry} on a new connection"
+        ),
+        Aftermath::Repeatable => {
+            format!("it declares that it is safe to repeat, so remove the cause and {retry} on a new connection")
+        }
     }
 }
 

@@ -3,15 +3,19 @@
 use std::time::Duration;
 
 use diesel::migration::{MigrationSource, MigrationVersion};
+use diesel_migrations::MigrationHarness;
 use log::{info, warn};
 use scopeguard::ScopeGuard;
 
 use super::{
     IDLE_LIMIT,
+    attempt::read_history,
     committing::Committing,
     database_lock,
     error::MigrationError,
+    mark::History,
     sql::{applied_versions, can_read_versions, settings::Settings},
+    versions,
 };
 use crate::{
     driver::{
@@ -33,24 +37,39 @@ use crate::{
 /// The upper bound of a migration's idle limit, so that a vanished host can't block the others for hours.
 const LONGEST_IDLE_LIMIT: Duration = Duration::from_secs(5 * 60);
 
-/// Returns whether every migration of `source` is known to be applied. Returns `false` after any error, so that the
-/// caller checks again under the lock.
-pub(super) fn is_up_to_date<C: AnyConnection>(conn: &mut C, source: &impl MigrationSource<C::Backend>) -> bool {
+/// Returns whether every migration of `source` is known to be applied, and none is partly reverted. Returns `false` if
+/// a query fails, so that the caller checks again under the lock.
+pub(super) fn is_up_to_date<C: AnyConnection + MigrationHarness<C::Backend>>(
+    conn: &mut C,
+    source: &impl MigrationSource<C::Backend>,
+) -> Result<bool, MigrationError> {
     if status::depth(conn) != Ok(0) {
-        return false;
+        return Ok(false);
     }
     // Check that the table exists without preparing a statement. If the database was dropped and created again,
     // ProxySQL may still have our prepared query in its cache, and disconnects when it can't prepare that query again.
     if !ready(can_read_versions::<Blocking, C>(conn)) {
-        return false;
+        return Ok(false);
     }
-    let (Ok(wanted), Ok(applied)) = (source.migrations(), ready(applied_versions::<Blocking, C>(conn))) else {
-        return false;
+    let (Ok(wanted), Ok(rows)) = (source.migrations(), ready(applied_versions::<Blocking, C>(conn))) else {
+        return Ok(false);
     };
     // Without autocommit, the query has begun a transaction, which could block a process that is migrating. So commit
     // the transaction.
-    ready(commit_with_retry::<Blocking, C>(conn)).is_ok()
-        && wanted.iter().all(|migration| applied.contains(&migration.name().version()))
+    if ready(commit_with_retry::<Blocking, C>(conn)).is_err() {
+        return Ok(false);
+    }
+    let history = History::new(rows);
+    versions::check(&wanted, &history.applied)?;
+    let is_applied = wanted.iter().all(|migration| history.applied.contains(&migration.name().version()));
+    let is_up_to_date = is_applied && !history.is_unfinished_in(&wanted);
+    if is_up_to_date && !history.leftovers.is_empty() {
+        // Diesel's own tools can't revert while a leftover exists, so remove it. That is not worth a wait or a failure.
+        let _ = locked(conn, Duration::ZERO, |harness| {
+            read_history(harness).map(|_| []).map_err(MigrationError::unplanned)
+        });
+    }
+    Ok(is_up_to_date)
 }
 
 /// Calls `work` under the database's migration lock. `work` returns the versions that it ran or reverted.
@@ -82,7 +101,7 @@ where
         outcome
     };
     let section = acquire(&mut **conn, &lock, timeout).map(|mut active| {
-        // If the session ends in the middle of a migration, the next holder repeats that migration. A waiter has begun
+        // If the session ends in the middle of a migration, that migration may need a repair. A waiter has begun
         // nothing, so raise the limit only now that the lock is held.
         let raised = if idle_limit > IDLE_LIMIT { active.raise_idle_limit(raised_limit) } else { Ok(()) };
         // The session's own `wait_timeout` may be shorter.

@@ -15,9 +15,7 @@
 //!
 //! fn main() -> Result<(), Box<dyn std::error::Error>> {
 //!     let pool = Pool::new(ConnectionManager::<MysqlConnection>::new("mysql://app@127.0.0.1/shop"))?;
-//!     let ran = pool.get()?.run_pending_migrations_locked(MIGRATIONS, Duration::from_secs(600));
-//!     // The error's message says what to do after a failed migration, but `main` would print only its fields.
-//!     for version in ran.map_err(|error| error.to_string())? {
+//!     for version in pool.get()?.run_pending_migrations_locked(MIGRATIONS, Duration::from_secs(600))? {
 //!         println!("this process ran {version}");
 //!     }
 //!     Ok(())
@@ -26,6 +24,14 @@
 //!
 //! In the repository, `examples/run migration_guard` shows six processes that migrate together, first without the lock
 //! and then with it.
+//!
+//! # A migration that fails
+//!
+//! MySQL commits each `CREATE`, `ALTER` and `DROP` by itself (MySQL manual, "Statements That Cause an Implicit
+//! Commit"), so a migration that fails or is killed may have partly taken effect. Every function of this module
+//! therefore marks a migration before it runs or reverts it. While the mark of an unfinished attempt exists, calls
+//! return [`MigrationError::Unfinished`] instead of repeating that migration. An attempt that has changed nothing needs
+//! no repair. [The guide](crate::docs::migrations#when-a-migration-fails) gives the details.
 //!
 //! # Using your own lock or harness
 //!
@@ -49,6 +55,10 @@
 //! # }
 //! ```
 //!
+//! A harness of your own must keep its records in Diesel's table `__diesel_schema_migrations`, because the marks are
+//! stored there. To remove marks, these functions also pass it a migration with the version `00000000000000`. That
+//! migration always returns an error, so that it is not recorded.
+//!
 //! To use a different lock name, put `NamedLock::new("shop:schema")?.idle_limit(migration::IDLE_LIMIT)` in place of
 //! `database_lock(conn)?`. Without that [idle limit](IDLE_LIMIT), a host that vanishes keeps the lock until
 //! `wait_timeout` expires, by default after 8 hours. Unlike `MigrationExt`, your own section keeps the limit of 30
@@ -67,7 +77,8 @@
 //! reconnect if the connection does not come from a pool. If the call is inside another section, that section loses its
 //! lock. The session is also killed, with a warning in the log, if a setting can't be restored.
 //!
-//! The free functions of this module restore nothing, because they receive a harness and can't reach its connection.
+//! The free functions of this module only unlock tables and restore the current database, which Diesel needs in order
+//! to record a migration. They restore no variables, and kill no session.
 //!
 //! # Two sets of migrations
 //!
@@ -89,33 +100,9 @@
 //! # }
 //! ```
 //!
-//! If the highest version is yours, you only need your own set to revert or redo it, and `diesel migration revert`
-//! works as usual. With versions such as `00000000000001` to `00000000000004`, the highest version is this crate's. A
-//! revert with only your set then fails.
-//!
-//! To revert **all** migrations, Diesel must know every migration that was applied. Either copy this crate's SQL into
-//! your own set instead of running this crate's set, or combine both sets into one source:
-//!
-//! ```
-//! # use diesel_migrations::{EmbeddedMigrations, embed_migrations};
-//! use diesel::{migration::{self, Migration, MigrationSource}, mysql::Mysql};
-//!
-//! # const MIGRATIONS: EmbeddedMigrations = embed_migrations!();
-//! struct AllMigrations;
-//!
-//! impl MigrationSource<Mysql> for AllMigrations {
-//!     fn migrations(&self) -> migration::Result<Vec<Box<dyn Migration<Mysql>>>> {
-//!         let mut all = diesel_named_lock::migration::MIGRATIONS.migrations()?;
-//!         all.extend(MIGRATIONS.migrations()?);
-//!         Ok(all)
-//!     }
-//! }
-//! ```
-//!
-//! **Either way, reverting all migrations drops this crate's tables, and with them your fencing tokens and job runs.**
-//! To keep the tables, copy this crate's SQL and make its `down.sql` files do nothing, as
-//! [the guide](crate::docs::migrations#diesels-command-line) shows. Then pass only your own set, because a source that
-//! also contains this crate's set can still drop the tables.
+//! A revert or redo ignores this crate's migrations unless they are in the source that you pass. So reverting all of
+//! your own set keeps this crate's tables. If you do want to drop them, together with your fencing tokens and job runs,
+//! combine both sets with Diesel's [`CombinedMigrationSource`](diesel_migrations::CombinedMigrationSource).
 //!
 //! # Batches, and `KILL QUERY`
 //!
@@ -130,34 +117,25 @@
 //!
 //! # Limitations
 //!
-//! * **A migration is not atomic.** MySQL commits each `CREATE`, `ALTER` and `DROP` by itself (MySQL manual,
-//!   "Statements That Cause an Implicit Commit"). If a migration fails, or its session dies half-way, the statements
-//!   that have already run stay in effect. [`MigrationError::Failed`] names the migration's version, in this process
-//!   and in each later process that fails at the same migration. Each of those processes repeats the statements, unless
-//!   you [prevent that](crate::docs::migrations#a-migration-that-must-not-repeat).
-//! * **A killed process may leave a migration that is done but not recorded.** Diesel sends `up.sql` as one batch, and
-//!   the server may execute the batch although the client is gone. In our tests, MariaDB finished the batch and MySQL
-//!   stopped at the next statement. The lock stays held until the session has ended, so no other process migrates in
-//!   the meantime. If the SQL can run twice (`CREATE TABLE IF NOT EXISTS`), the next process then finishes the
-//!   migration without help.
-//! * **Without autocommit, the free functions of this module do not commit** the record of a migration that runs
-//!   without a transaction (`run_in_transaction = false`). Commit after you call them. [`MigrationExt`] commits for
-//!   you.
-//! * **`sql_select_limit` also limits Diesel's list of the applied migrations.** A migration that is missing from that
-//!   list would run again, so don't set this variable.
+//! * **The free functions of this module don't override `sql_select_limit`**, which also limits Diesel's list of the
+//!   applied migrations. Don't set this variable in their session.
 //! * **Only programs that acquire the lock are excluded.** `diesel migration run` does not acquire it, so [run that
 //!   command under `named-lock run`](crate::docs::migrations#diesels-command-line).
 //! * **A revert is not idempotent.** If several processes call `revert_last_migration_locked`, each reverts one
 //!   migration.
 
-// `locked` acquires the lock, and restores or kills the session afterwards (`sql::settings`). Inside the lock,
-// `steps` decides which migrations to run, and runs them one at a time through the `Committing` harness, which commits
-// each one.
+// `locked` acquires the lock, and restores or kills the session afterwards (`sql::settings`). Inside the lock, `steps`
+// decides which migrations to run, and `attempt` runs each one under a `mark`. Both see only a harness, so `adapter`
+// gives them the connection. For `MigrationExt`, that harness is `Committing`.
 
+mod adapter;
+mod attempt;
 mod committing;
 mod error;
 mod locked;
+mod mark;
 mod sql;
+mod step;
 mod steps;
 mod versions;
 
@@ -170,7 +148,8 @@ use diesel::{
 use diesel_migrations::{EmbeddedMigrations, MigrationHarness, embed_migrations};
 
 pub use self::{
-    error::{MigrationError, Step},
+    error::{Aftermath, MigrationError},
+    step::Step,
     steps::{redo_last, revert_all, revert_last, run_pending},
 };
 use self::{
@@ -226,7 +205,7 @@ pub trait MigrationExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> + 
     /// another process has already run them.
     ///
     /// If nothing is pending, this method returns without acquiring the lock. So it does not wait while another process
-    /// holds the lock to run different migrations.
+    /// holds the lock to run different migrations, and it succeeds even if one of those has failed.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -252,7 +231,7 @@ pub trait MigrationExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> + 
     where
         S: MigrationSource<DB>,
     {
-        if is_up_to_date(self, &source) {
+        if is_up_to_date(self, &source)? {
             return Ok(Vec::new());
         }
         locked(self, timeout, |harness| run_pending(harness, source))
@@ -292,8 +271,7 @@ pub trait MigrationExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> + 
 
     /// Reverts all migrations, highest version first, and returns the versions that this call reverted.
     ///
-    /// This can [drop this crate's tables](crate::migration#two-sets-of-migrations), and with them your fencing tokens
-    /// and job runs.
+    /// This keeps this crate's tables, unless `source` [contains their migrations](self#two-sets-of-migrations).
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -324,7 +302,7 @@ pub trait MigrationExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> + 
     }
 
     /// Reverts the applied migration with the highest version, runs it again, and returns its version. No other process
-    /// can run migrations in between.
+    /// can run migrations in between. The redo is refused while a newer migration is pending.
     ///
     /// As in Diesel, that need not be the migration that ran last, for example after you have merged an older branch.
     ///
@@ -370,8 +348,8 @@ impl<DB: NamedLockBackend, C: NamedLockConnection<DB> + MigrationHarness<DB> + '
 /// processes a timeout well above the limit, so that they are still waiting when the lock becomes free.
 ///
 /// A healthy client can also lose its lock and its connection. This happens if a migration written in Rust computes for
-/// longer than the limit without sending a statement, or if the network stalls for that long. The migration may then be
-/// applied but not recorded, so that a waiting process or the next start runs it again.
+/// longer than the limit without sending a statement, or if the network stalls for that long. The migration may then
+/// need a [repair](crate::docs::migrations#repairing-a-failed-migration).
 ///
 /// For a limit above 5 minutes, begin the migration with `SET SESSION wait_timeout = 600`, which also applies to the
 /// later migrations of the same call. Or call [`run_pending`] under a lock with that limit. In either case, also raise

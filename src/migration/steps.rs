@@ -4,7 +4,11 @@ use diesel::migration::{Migration, MigrationSource, MigrationVersion};
 use diesel_migrations::{MigrationError as Diesels, MigrationHarness};
 
 use super::{
-    error::{MigrationError, Step},
+    attempt::{Attempts, Failure, read_history},
+    error::MigrationError,
+    mark::History,
+    sql::{marks::clearing_statement, outline::Outline},
+    step::Step,
     versions,
 };
 use crate::statement::backend::NamedLockBackend;
@@ -29,13 +33,20 @@ type AnyMigration<DB> = Box<dyn Migration<DB>>;
 ///
 /// # Errors
 ///
-/// Returns [`MigrationError::Unplanned`] or [`MigrationError::Failed`].
+/// Returns [`MigrationError::Failed`] if a migration fails. Returns [`MigrationError::Unfinished`],
+/// [`MigrationError::InvalidVersion`] or [`MigrationError::Unplanned`] without running anything.
 pub fn run_pending<DB: NamedLockBackend>(
     harness: &mut impl MigrationHarness<DB>,
     source: impl MigrationSource<DB>,
 ) -> Result<Vec<MigrationVersion<'static>>, MigrationError> {
+    let plan = Plan::read(harness, &source)?;
     let pending = harness.pending_migrations(source).map_err(MigrationError::unplanned)?;
-    take_steps(harness, pending.iter().map(|migration| (Step::Run, migration)))
+    // A build that does not contain the unfinished migration can still start.
+    if pending.is_empty() && !plan.history.is_unfinished_in(&plan.all) {
+        return Ok(Vec::new());
+    }
+    plan.refuse_if_unfinished()?;
+    plan.take_steps(harness, pending.iter().map(|migration| (Step::Run, migration)))
 }
 
 /// Reverts the applied migration with the highest version, and returns its version. Acquires no lock: call it inside a
@@ -58,21 +69,23 @@ pub fn run_pending<DB: NamedLockBackend>(
 /// # Errors
 ///
 /// Returns [`MigrationError::Unplanned`] if no migration is applied, or if the highest applied version is not in
-/// `source`. Returns [`MigrationError::Failed`] if reverting the migration fails.
+/// `source`. The other errors are those of [`run_pending`].
 pub fn revert_last<DB: NamedLockBackend>(
     harness: &mut impl MigrationHarness<DB>,
     source: impl MigrationSource<DB>,
 ) -> Result<MigrationVersion<'static>, MigrationError> {
-    let last = last_applied(harness, source)?;
-    take_steps(harness, [(Step::Revert, &last)])?;
+    let plan = Plan::read(harness, &source)?;
+    plan.refuse_if_unfinished()?;
+    let last = plan.last_applied()?;
+    plan.take_steps(harness, [(Step::Revert, last)])?;
     Ok(last.name().version().as_owned())
 }
 
 /// Reverts all migrations, highest version first, and returns the versions that it reverted. Acquires no lock: call it
 /// inside a section.
 ///
-/// This can [drop this crate's tables](crate::migration#two-sets-of-migrations), and with them your fencing tokens and
-/// job runs.
+/// This keeps this crate's tables, unless `source` [contains their
+/// migrations](crate::migration#two-sets-of-migrations).
 ///
 /// ```no_run
 /// # use diesel::MysqlConnection;
@@ -88,14 +101,16 @@ pub fn revert_last<DB: NamedLockBackend>(
 ///
 /// # Errors
 ///
-/// Returns [`MigrationError::Unplanned`] if an applied migration is not in `source`. In that case nothing is reverted,
-/// unlike with Diesel's `revert_all_migrations`. Returns [`MigrationError::Failed`] if reverting a migration fails.
+/// Returns [`MigrationError::Unplanned`] if one of your applied migrations is not in `source`. In that case nothing is
+/// reverted, unlike with Diesel's `revert_all_migrations`. The other errors are those of [`run_pending`].
 pub fn revert_all<DB: NamedLockBackend>(
     harness: &mut impl MigrationHarness<DB>,
     source: impl MigrationSource<DB>,
 ) -> Result<Vec<MigrationVersion<'static>>, MigrationError> {
-    let applied = newest_applied(harness, source, usize::MAX)?;
-    take_steps(harness, applied.iter().map(|migration| (Step::Revert, migration)))
+    let plan = Plan::read(harness, &source)?;
+    plan.refuse_if_unfinished()?;
+    let applied = plan.newest_applied(usize::MAX)?;
+    plan.take_steps(harness, applied.into_iter().map(|migration| (Step::Revert, migration)))
 }
 
 /// Reverts the applied migration with the highest version, runs it again, and returns its version. Acquires no lock:
@@ -117,69 +132,94 @@ pub fn revert_all<DB: NamedLockBackend>(
 ///
 /// # Errors
 ///
-/// Returns the errors of [`revert_last`].
+/// Returns [`MigrationError::NewerPending`] if a migration with a higher version is pending, or any error of
+/// [`revert_last`].
 pub fn redo_last<DB: NamedLockBackend>(
     harness: &mut impl MigrationHarness<DB>,
     source: impl MigrationSource<DB>,
 ) -> Result<MigrationVersion<'static>, MigrationError> {
-    let last = last_applied(harness, source)?;
-    take_steps(harness, [(Step::Revert, &last), (Step::Run, &last)])?;
+    let plan = Plan::read(harness, &source)?;
+    plan.refuse_if_unfinished()?;
+    let last = plan.last_applied()?;
+    let pending = harness.pending_migrations(source).map_err(MigrationError::unplanned)?;
+    let mut names = pending.iter().map(|migration| migration.name());
+    if let Some(newer) = names.find(|name| name.version() > last.name().version()) {
+        return Err(MigrationError::NewerPending { name: last.name().to_string(), pending: newer.to_string() });
+    }
+    plan.take_steps(harness, [(Step::Revert, last), (Step::Run, last)])?;
     Ok(last.name().version().as_owned())
 }
 
-fn last_applied<DB: NamedLockBackend>(
-    harness: &mut impl MigrationHarness<DB>,
-    source: impl MigrationSource<DB>,
-) -> Result<AnyMigration<DB>, MigrationError> {
-    newest_applied(harness, source, 1)?.pop().ok_or_else(|| MigrationError::unplanned(Diesels::NoMigrationRun))
+/// The migrations of a source, and what Diesel's table says about them.
+struct Plan<DB> {
+    all: Vec<AnyMigration<DB>>,
+    history: History,
+    can_read_sql: bool,
 }
 
-/// Returns at most `count` of the applied migrations, highest version first.
-fn newest_applied<DB: NamedLockBackend>(
-    harness: &mut impl MigrationHarness<DB>,
-    source: impl MigrationSource<DB>,
-    count: usize,
-) -> Result<Vec<AnyMigration<DB>>, MigrationError> {
-    let recorded = harness.applied_migrations().map_err(MigrationError::unplanned)?;
-    let mut all = source.migrations().map_err(MigrationError::unplanned)?;
-    let mut applied = recorded.iter().map(Version::as_owned).collect::<Vec<_>>();
-    for version in recorded {
-        // Translate an old version string of this crate into the current one, unless `source` has the old string. That
-        // is the case in an application that copied the old migration folders.
-        let is_known = all.iter().any(|migration| migration.name().version() == version);
-        if let Some(current) = versions::renamed(&version).filter(|_| !is_known) {
-            applied.retain(|other| *other != version && *other != current);
-            applied.insert(applied.partition_point(|other| *other > current), current);
-        }
+impl<DB: NamedLockBackend> Plan<DB> {
+    fn read<S: MigrationSource<DB>>(
+        harness: &mut impl MigrationHarness<DB>,
+        source: &S,
+    ) -> Result<Self, MigrationError> {
+        let history = read_history(harness).map_err(MigrationError::unplanned)?;
+        let all = source.migrations().map_err(MigrationError::unplanned)?;
+        versions::check(&all, &history.applied)?;
+        Ok(Self { all, history, can_read_sql: Outline::can_read::<S>() })
     }
-    let mut take = |version: Version| match all.iter().position(|migration| migration.name().version() == version) {
-        Some(index) => Ok(all.swap_remove(index)),
-        None => Err(MigrationError::unplanned(Diesels::UnknownMigrationVersion(version))),
-    };
-    applied.into_iter().take(count).map(&mut take).collect()
-}
 
-fn take_steps<'m, DB: NamedLockBackend, H>(
-    harness: &mut H,
-    steps: impl IntoIterator<Item = (Step, &'m AnyMigration<DB>)>,
-) -> Result<Vec<Version>, MigrationError>
-where
-    H: MigrationHarness<DB>,
-{
-    let mut done = Vec::new();
-    for (step, migration) in steps {
-        let outcome = match step {
-            Step::Run => harness.run_migration(migration),
-            Step::Revert => harness.revert_migration(migration),
-        };
-        match outcome {
-            Ok(version) => done.push(version),
-            Err(source) => {
-                let name = migration.name();
-                let (version, name) = (name.version().as_owned(), name.to_string());
-                return Err(MigrationError::Failed { step, version, name, done, source });
+    fn refuse_if_unfinished(&self) -> Result<(), MigrationError> {
+        let Some(mark) = self.history.unfinished.first() else { return Ok(()) };
+        let name = self.all.iter().map(|migration| migration.name()).find(|name| mark.is_for(&name.version()));
+        Err(MigrationError::Unfinished {
+            step: mark.step,
+            version: name.map_or_else(|| mark.version.clone().into(), |name| name.version().as_owned()),
+            name: name.map(ToString::to_string),
+            began: mark.began(),
+            clear: clearing_statement(mark),
+        })
+    }
+
+    fn find(&self, version: &Version) -> Option<&AnyMigration<DB>> {
+        self.all.iter().find(|migration| migration.name().version() == *version)
+    }
+
+    fn last_applied(&self) -> Result<&AnyMigration<DB>, MigrationError> {
+        self.newest_applied(1)?.pop().ok_or_else(|| MigrationError::unplanned(Diesels::NoMigrationRun))
+    }
+
+    /// Returns at most `count` of the applied migrations, highest version first. This crate's migrations count only if
+    /// the source contains them.
+    fn newest_applied(&self, count: usize) -> Result<Vec<&AnyMigration<DB>>, MigrationError> {
+        let mut applied: Vec<_> = self.history.applied.iter().map(Version::as_owned).collect();
+        for version in &self.history.applied {
+            // Translate an old version string of this crate into the current one, unless the source has the old string.
+            // That is the case in an application that copied the old migration folders.
+            if let Some(current) = versions::renamed(version).filter(|_| self.find(version).is_none()) {
+                applied.retain(|other| other != version && *other != current);
+                applied.insert(applied.partition_point(|other| *other > current), current);
             }
         }
+        applied.retain(|version| !versions::is_own(version) || self.find(version).is_some());
+        let find = |version| self.find(&version).ok_or(Diesels::UnknownMigrationVersion(version));
+        applied.into_iter().take(count).map(find).collect::<Result<_, _>>().map_err(MigrationError::unplanned)
     }
-    Ok(done)
+
+    fn take_steps<'m>(
+        &self,
+        harness: &mut impl MigrationHarness<DB>,
+        steps: impl IntoIterator<Item = (Step, &'m AnyMigration<DB>)>,
+    ) -> Result<Vec<Version>, MigrationError> {
+        let (mut attempts, mut done) = (Attempts::new(&self.history, self.can_read_sql), Vec::new());
+        for (step, migration) in steps {
+            let version = migration.name().version().as_owned();
+            if let Err(Failure { source, statement, aftermath }) = attempts.take(harness, step, migration) {
+                let name = migration.name().to_string();
+                return Err(MigrationError::Failed { step, version, name, done, statement, aftermath, source });
+            }
+            done.push(version);
+        }
+        attempts.finish(harness);
+        Ok(done)
+    }
 }

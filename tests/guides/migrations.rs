@@ -44,7 +44,7 @@ fn a_migration_that_fails_to_start_a_section_is_not_called_safe_to_repeat() {
     });
     let error = failed.unwrap_err().to_string();
     assert!(error.contains("with_named_lock_transaction"), "{error}");
-    assert!(error.contains("a retry can damage data") && !error.contains("safe to repeat"), "{error}");
+    assert!(error.contains("may have partly taken effect") && !error.contains("safe to repeat"), "{error}");
 }
 
 #[test]

@@ -1,5 +1,5 @@
-//! Makes each statement of a locked migration fail in turn. Tests that a reported success is committed, and that the
-//! session is either restored or killed.
+//! Makes each statement of a locked migration fail in turn. Tests that a reported success is committed, that the
+//! session is either restored or killed, and that no failure makes a migration repeat.
 
 use std::fs;
 
@@ -8,7 +8,8 @@ use diesel_migrations::MigrationHarness;
 use diesel_named_lock::migration::{MigrationError, MigrationExt};
 use tempfile::TempDir;
 use testkit::{
-    backend::DbConnection, common::*, interrupting::InterruptingProxy, statement_failures::statement_failures,
+    backend::DbConnection, common::*, hooks::before_statement, interrupting::InterruptingProxy,
+    statement_failures::statement_failures,
 };
 
 use crate::fixture::*;
@@ -50,7 +51,17 @@ fn assert_a_success_is_committed(
         if result.is_ok() {
             let is_done = format!("SELECT ups = {ups} AND downs = {downs} AS number FROM steps");
             assert_eq!(number(&mut observer, &is_done), Some(1));
-            assert_eq!(observer.applied_migrations().unwrap().len(), usize::from(ups));
+        }
+        drop(conn);
+        // Whatever has failed, the next start must not repeat a step.
+        let restart = database.connect().run_pending_migrations_locked(source(&folder), AMPLE_TIME);
+        assert!(matches!(restart, Ok(_) | Err(MigrationError::Unfinished { .. })), "{restart:?}");
+        if restart.is_ok() {
+            let balance = number(&mut observer, "SELECT ups - downs AS number FROM steps");
+            assert_eq!(balance, Some(i64::from(downs == 0)), "{result:?}");
+        }
+        if result.is_ok() {
+            assert_eq!(restart.unwrap().len(), usize::from(ups == 0));
         }
     }
 }
@@ -91,8 +102,8 @@ fn a_commit_that_fails_at_every_attempt_fails_the_migration() {
     fs::write(folder.path().join("1_one/metadata.toml"), "run_in_transaction = false").unwrap();
     let proxy = InterruptingProxy::to(&database.tcp_url());
     let mut conn = DbConnection::establish(proxy.url()).unwrap();
-    proxy.interrupt(u32::MAX, "COMMIT");
+    conn.set_instrumentation(before_statement(1, "INSERT INTO `__diesel", move || proxy.interrupt(u32::MAX, "COMMIT")));
     let result = conn.run_pending_migrations_locked(source(&folder), AMPLE_TIME);
     assert!(matches!(result, Err(MigrationError::Failed { .. })), "{result:?}");
-    assert!(database.connect().applied_migrations().unwrap().is_empty());
+    assert!(!applied(&database).contains(&"1".into()));
 }

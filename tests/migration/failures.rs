@@ -20,18 +20,36 @@ fn a_failed_migration_is_reported_with_its_version_and_the_completed_versions() 
         ("2_two", "CREATE TABLE half (id INT); CREATE TABLE one (id INT)", ""),
         ("3_three", "CREATE TABLE three (id INT)", ""),
     ]);
-    // The second run fails at the same migration, because the first run left the table `half` behind.
-    for before in [&["1"][..], &[]] {
-        let error = database.connect().run_pending_migrations_locked(source(&migrations), AMPLE_TIME).unwrap_err();
-        let message = error.to_string();
-        assert!(message.starts_with("migration 2_two failed to run (version 2; completed before it: "), "{message}");
-        let MigrationError::Failed { step, version, name, done, .. } = error else { panic!("{message}") };
-        assert_eq!((step, version.to_string().as_str(), name.as_str()), (Step::Run, "2", "2_two"));
-        assert_eq!(version_strings(done), before);
-        assert_free(&lock_name(&database));
-    }
-    assert_eq!(applied(&database), ["1"]);
+    let error = database.connect().run_pending_migrations_locked(source(&migrations), AMPLE_TIME).unwrap_err();
+    let message = error.to_string();
+    let start = "migration 2_two failed to run (version 2; completed before it: 1) at statement 2: ";
+    assert!(message.starts_with(start) && format!("{error:?}").contains(&message), "{error:?}");
+    let MigrationError::Failed { step, version, name, done, .. } = error else { panic!("{message}") };
+    assert_eq!((step, version.to_string().as_str(), name.as_str()), (Step::Run, "2", "2_two"));
+    assert_eq!(version_strings(done), ["1"]);
+    assert_free(&lock_name(&database));
+    assert!(matches!(&applied(&database)[..], [mark, one] if mark.starts_with("zz-unfinished-up-") && one == "1"));
     assert!(database.has_table("half") && !database.has_table("three"));
+}
+
+#[test]
+fn the_error_gives_the_number_of_the_statement_that_failed() {
+    let prepared = "SET @sql = 'DO 0; '; PREPARE s FROM 'DO 0'; EXECUTE s; NONSENSE";
+    for (up, number) in
+        [("NONSENSE; DO 1", 1), ("-- a; b\nSELECT ';'; DO 2;\nDROP TABLE missing; DO 4", 3), (prepared, 4)]
+    {
+        let folder = migrations(&[("1_one", up, "")]);
+        let assert_number = |result| match result {
+            Err(MigrationError::Failed { statement, .. }) => assert_eq!(statement, Some(number), "{up}"),
+            other => panic!("{other:?}"),
+        };
+        assert_number(database().connect().run_pending_migrations_locked(source(&folder), AMPLE_TIME));
+        #[cfg(feature = "async")]
+        assert_number(
+            crate::nonblocking::wrapper(&database().tcp_url())
+                .run_pending_migrations_locked(source(&folder), AMPLE_TIME),
+        );
+    }
 }
 
 #[test]

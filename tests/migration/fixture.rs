@@ -8,6 +8,14 @@ use tempfile::TempDir;
 
 pub use testkit::database::{Database, database, database_named};
 
+/// Creates a database whose URL names an account that sees no other database, as an application's account would. A
+/// MyISAM table of another test then can't affect how a failed migration is judged.
+pub fn isolated_database() -> Database {
+    let mut database = database();
+    database.url = database.url_with_grants(&["ALL ON *"]);
+    database
+}
+
 /// Returns the name of the database's migration lock.
 pub fn lock_name(database: &Database) -> String {
     migration::database_lock(&mut database.connect()).expect("its lock").names()[0].to_string()

@@ -34,6 +34,7 @@ fn migrate(arguments: &[String]) {
     match conn.run_pending_migrations_locked(source, PATIENCE) {
         Ok(ran) => child::send_to_parent(format!("ran {}", version_strings(ran).join(" ")).trim_end()),
         Err(MigrationError::Failed { version, .. }) => child::send_to_parent(format!("failed at {version}")),
+        Err(MigrationError::Unfinished { version, .. }) => child::send_to_parent(format!("refused at {version}")),
         Err(error) => child::send_to_parent(error),
     }
 }

@@ -7,7 +7,11 @@ use tempfile::TempDir;
 
 use testkit::common::{AMPLE_TIME, assert_free, hold_elsewhere, holder, is_mysql, wait_until, wait_until_waiting};
 
-use crate::{fixture::*, process::Process};
+use crate::{
+    fixture::*,
+    prices::{guides_sql, refusal},
+    process::Process,
+};
 
 const PROCESSES: usize = 6;
 
@@ -52,7 +56,7 @@ fn with_gate(gate: &str, first: &str, last: &str) -> TempDir {
 }
 
 #[test]
-fn if_a_process_is_killed_during_a_migration_the_others_fail_at_that_version() {
+fn if_a_process_is_killed_during_a_migration_the_others_are_refused() {
     let database = database();
     let gate = format!("{}_gate", database.name);
     let gate_holder = hold_elsewhere(&gate);
@@ -62,27 +66,29 @@ fn if_a_process_is_killed_during_a_migration_the_others_fail_at_that_version() {
 
     take_holder(&mut processes, &lock_name(&database)).kill();
     for process in processes {
-        assert_eq!(process.outcome(), "failed at 2");
+        assert_eq!(process.outcome(), "refused at 2");
     }
-    assert_eq!(applied(&database), ["1"]);
+    assert_eq!(applied(&database)[1..], ["1"]);
     // Unlike MySQL, MariaDB executes the rest of the batch that the killed process had sent.
     assert_eq!(database.has_table("two"), !is_mysql());
 
     // Follow the error's advice: undo the partial migration by hand, and then try again.
     drop(gate_holder);
     let mut conn = database.connect();
-    conn.batch_execute("DROP TABLE half; DROP TABLE IF EXISTS two").unwrap();
+    let clear = refusal(conn.run_pending_migrations_locked(source(&migrations), AMPLE_TIME));
+    conn.batch_execute(&format!("DROP TABLE half; DROP TABLE IF EXISTS two; {clear}")).unwrap();
     let ran = conn.run_pending_migrations_locked(source(&migrations), AMPLE_TIME).unwrap();
     assert_eq!(version_strings(ran), ["2", "3"]);
 }
 
 #[test]
-fn another_process_finishes_the_idempotent_migration_of_a_killed_process() {
+fn another_process_finishes_a_killed_migration_that_declares_itself_safe_to_repeat() {
     let database = database();
     let gate = format!("{}_gate", database.name);
     let gate_holder = hold_elsewhere(&gate);
-    let migrations =
-        with_gate(&gate, "CREATE TABLE IF NOT EXISTS half (id INT)", "CREATE TABLE IF NOT EXISTS two (id INT)");
+    let declaration = guides_sql("DELETE FROM __diesel_schema_migrations WHERE version = @");
+    let first = format!("{declaration}; CREATE TABLE IF NOT EXISTS half (id INT)");
+    let migrations = with_gate(&gate, &first, "CREATE TABLE IF NOT EXISTS two (id INT)");
     let mut processes = start_all(&database, &migrations);
     wait_until("a half-done migration", || database.has_table("half"));
 
@@ -91,6 +97,22 @@ fn another_process_finishes_the_idempotent_migration_of_a_killed_process() {
     let mut outcomes: Vec<_> = processes.into_iter().map(Process::outcome).collect();
     outcomes.sort();
     assert_eq!(outcomes, ["ran", "ran", "ran", "ran", "ran 2 3"]);
+}
+
+#[test]
+fn processes_that_start_during_a_migration_wait_for_it_and_succeed() {
+    let database = database();
+    let gate = format!("{}_gate", database.name);
+    let gate_holder = hold_elsewhere(&gate);
+    let migrations = with_gate(&gate, "CREATE TABLE half (id INT)", "CREATE TABLE two (id INT)");
+    let mut first = Process::start(&database, &migrations);
+    first.proceed();
+    wait_until("a half-done migration", || database.has_table("half"));
+    let late = start_all(&database, &migrations);
+    late.iter().for_each(|process| wait_until_waiting(process.connection_id));
+    drop(gate_holder);
+    assert_eq!(first.outcome(), "ran 1 2 3");
+    late.into_iter().for_each(|process| assert_eq!(process.outcome(), "ran"));
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Tests that a connection is usable after migrations, and that any session settings they changed are restored.
 
 use diesel::{connection::SimpleConnection, dsl::sql, prelude::*, sql_types::Text};
+use diesel_migrations::MigrationHarness;
 use diesel_named_lock::{
     NamedLockExt,
     migration::{MigrationError, MigrationExt},
@@ -57,15 +58,29 @@ fn session_settings_are_restored_after_run_redo_and_revert() {
 }
 
 #[test]
-fn locked_tables_are_unlocked_and_the_database_is_selected_again() {
+fn after_use_and_lock_tables_the_version_is_recorded_in_the_original_database_and_the_session_is_restored() {
     let (database, other) = (database(), database());
     other.connect().run_pending_migrations_locked(source(&three_tables()), AMPLE_TIME).unwrap();
     let up = format!("USE {}; LOCK TABLES one WRITE, __diesel_schema_migrations WRITE", other.name);
     let mut conn = database.connect();
     let before = settings(&mut conn);
     conn.run_pending_migrations_locked(source(&migrations(&[("4_locks", &up, "")])), AMPLE_TIME).unwrap();
+    assert_eq!((applied(&database), applied(&other)), (version_strings(["4"]), version_strings(["3", "2", "1"])));
     other.connect().batch_execute("SET lock_wait_timeout = 1; INSERT INTO one VALUES (1)").unwrap();
     assert_eq!(settings(&mut conn), before);
+}
+
+#[test]
+fn a_use_reaches_the_later_migrations_of_the_call_although_each_is_recorded_in_the_original_database() {
+    let (database, other) = (database_named(unique_name("é店")), database());
+    let switch = format!("USE {}", other.name);
+    let folder =
+        migrations(&[("1_use", &switch, ""), ("2_two", "CREATE TABLE two (id INT)", ""), ("3_three", "DO 0", "")]);
+    let mut conn = connect();
+    conn.batch_execute(&format!("USE {}", database.name)).unwrap();
+    conn.run_pending_migrations_locked(source(&folder), AMPLE_TIME).unwrap();
+    assert_eq!(version_strings(conn.applied_migrations().unwrap()), ["3", "2", "1"]);
+    assert!(other.has_table("two") && !other.has_table("__diesel_schema_migrations"));
 }
 
 #[test]

@@ -6,7 +6,10 @@ use diesel_named_lock::migration::{MigrationError, MigrationExt, Step};
 
 use testkit::common::*;
 
-use crate::fixture::*;
+use crate::{
+    fixture::*,
+    prices::{ADD_KEY, Shop},
+};
 
 #[test]
 fn the_last_migration_is_reverted_and_its_version_returned() {
@@ -56,6 +59,16 @@ fn redo_reverts_the_last_migration_and_runs_it_again() {
     assert_eq!(applied(&database), ["3", "2", "1"]);
     assert_eq!(number(&mut conn, "SELECT COUNT(*) AS number FROM three"), Some(0), "it is a new table");
     assert_free(&lock_name(&database));
+}
+
+#[test]
+fn a_redo_is_refused_while_a_newer_migration_is_pending() {
+    let shop = Shop::new(&[ADD_KEY], &[]);
+    shop.execute(&["UPDATE products SET price = 6"]);
+    shop.run().unwrap_err();
+    let error = shop.redo().unwrap_err();
+    assert!(matches!(&error, MigrationError::NewerPending { pending, .. } if pending == "2_cents"), "{error:?}");
+    assert_eq!(shop.price(), 6);
 }
 
 #[test]

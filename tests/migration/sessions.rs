@@ -28,7 +28,7 @@ use testkit::{
     interrupting::InterruptingProxy,
 };
 
-use crate::fixture::*;
+use crate::{fixture::*, prices::refusal};
 
 /// Replaces the default idle limit in tests that have to wait until the limit has passed.
 const SHORT_IDLE_LIMIT: Duration = Duration::from_secs(5);
@@ -241,6 +241,8 @@ fn the_pool_closes_a_connection_on_which_a_migration_failed_or_panicked() {
     other.batch_execute("SET SESSION lock_wait_timeout = 20; INSERT INTO written VALUES (1)").unwrap();
     let second = id(&mut pool.get().unwrap());
     assert_ne!(first, second);
+    let clear = refusal(other.run_pending_migrations_locked(source(&failing), AMPLE_TIME));
+    other.batch_execute(&clear).unwrap();
 
     let panicked = catch_unwind(AssertUnwindSafe(|| {
         let mut conn = pool.get().unwrap();

@@ -2,11 +2,14 @@
 
 use std::fs;
 
-use diesel::migration::{self, Migration, MigrationSource};
+use diesel::{
+    connection::SimpleConnection,
+    migration::{self, Migration, MigrationSource},
+};
 use diesel_migrations::{FileBasedMigrations, MigrationHarness};
 use diesel_named_lock::migration::{MIGRATIONS, MigrationError, MigrationExt};
 
-use testkit::{backend::Db, common::*, formats::migrations_of, manual::assert_guide_says};
+use testkit::{backend::Db, common::*, formats::*};
 
 use crate::fixture::*;
 
@@ -52,8 +55,25 @@ fn a_source_that_combines_both_sets_is_run_and_reverted() {
 }
 
 #[test]
+fn reverting_all_of_an_applications_migrations_keeps_the_crates_tables() {
+    for database in [database(), database_of(FIRST_RELEASE)] {
+        let (theirs, mut conn) = (three_tables(), database.connect());
+        conn.run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap();
+        conn.run_pending_migrations_locked(source(&theirs), AMPLE_TIME).unwrap();
+        conn.batch_execute("INSERT INTO named_lock_fences (name, token) VALUES ('kept', 7)").unwrap();
+        assert_eq!(conn.revert_last_migration_locked(source(&theirs), AMPLE_TIME).unwrap().to_string(), "3");
+        assert_eq!(
+            version_strings(conn.revert_all_migrations_locked(source(&theirs), AMPLE_TIME).unwrap()),
+            ["2", "1"]
+        );
+        assert_eq!(conn.run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap(), []);
+        let token = "SELECT CAST(token AS SIGNED) AS number FROM named_lock_fences WHERE name = 'kept'";
+        assert_eq!(number(&mut conn, token), Some(7));
+    }
+}
+
+#[test]
 fn with_copies_of_the_crates_folders_a_revert_keeps_its_tables_only_if_it_gets_the_applications_set_alone() {
-    assert_guide_says(&"docs/migrations.md#reverting-and-redoing", &["`DO 0;`", "pass only your own set"]);
     let (database, theirs) = (database(), three_tables());
     for folder in fs::read_dir(migrations_of("82727cb").path()).unwrap().map(Result::unwrap) {
         let copy = theirs.path().join(folder.file_name());
@@ -70,15 +90,6 @@ fn with_copies_of_the_crates_folders_a_revert_keeps_its_tables_only_if_it_gets_t
     conn.run_pending_migrations_locked(source(&theirs), AMPLE_TIME).unwrap();
     conn.revert_all_migrations_locked(CombinedSource(source(&theirs)), AMPLE_TIME).unwrap();
     assert_eq!(has_tables(), [false; 3]);
-}
-
-#[test]
-fn a_folder_that_diesels_cli_creates_has_the_version_that_the_guide_gives() {
-    let (name, version) = ("2026-11-15-090000-0000_add_email", "202611150900000000");
-    assert_guide_says(&"docs/migrations.md#repairing-a-failed-migration", &[name, version]);
-    let (database, folder) = (database(), migrations(&[(name, "DO 0", "DO 0")]));
-    database.connect().run_pending_migrations_locked(source(&folder), AMPLE_TIME).unwrap();
-    assert_eq!(applied(&database), [version]);
 }
 
 /// This test mirrors `diesel migration revert` and `diesel migration redo`, which see the application's migrations but

@@ -8,7 +8,10 @@ use diesel_named_lock::migration::{MigrationError, MigrationExt};
 use tempfile::TempDir;
 use testkit::{backend::DbConnection, common::*, proxy::Proxy};
 
-use crate::fixture::*;
+use crate::{
+    fixture::*,
+    prices::{guides_sql, refusal},
+};
 
 /// Returns two migrations: the first stores 5, and the second multiplies it by 100 and then executes `last_statement`.
 /// The stored value is 500 only if the second migration ran exactly once.
@@ -61,15 +64,14 @@ fn a_stall_of_seven_seconds_does_not_make_a_migration_run_twice() {
 }
 
 #[test]
-fn after_a_stall_beyond_the_idle_limit_the_guides_statement_records_the_migration() {
-    const RECORD: &str = "INSERT INTO __diesel_schema_migrations (version) VALUES ('20261115090000');";
-    assert!(include_str!("../../docs/migrations.md").contains(RECORD));
+fn after_a_stall_beyond_the_idle_limit_the_migration_is_not_repeated() {
     let database = database();
     let outcome = migrate_through_stall(&database, "1", |session| {
         wait_until("the server to end the idle session", || !is_alive(session));
     });
     assert!(matches!(&outcome, Err(MigrationError::Failed { version, .. }) if *version == "2".into()), "{outcome:?}");
-    assert_eq!(applied(&database), ["1"]);
-    database.connect().batch_execute(&RECORD.replace("20261115090000", "2")).unwrap();
+    let mut conn = database.connect();
+    let clear = refusal(conn.run_pending_migrations_locked(source(&multiplying_migrations("DO 0")), AMPLE_TIME));
+    conn.batch_execute(&format!("{}; {clear}", guides_sql("INSERT INTO __diesel_schema_migrations"))).unwrap();
     assert_next_start_runs_nothing(&database);
 }

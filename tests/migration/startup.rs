@@ -7,11 +7,11 @@ use diesel_named_lock::{
     NamedLockError,
     migration::{MIGRATIONS, MigrationError, MigrationExt},
 };
-use testkit::{backend::Db, common::*, formats::*, manual::assert_guide_says};
+use testkit::{backend::Db, common::*, formats::*};
 
+use crate::fixture::*;
 #[cfg(feature = "async")]
 use crate::nonblocking::wrapper;
-use crate::{fixture::*, prices::AFTER_THE_REPAIR};
 
 fn run_both(conn: &mut impl MigrationExt<Db>, is_crate_first: bool) {
     for is_crate in [is_crate_first, !is_crate_first] {
@@ -73,8 +73,7 @@ fn a_connection_refuses_further_migrations_after_one_has_failed() {
     conn.run_pending_migrations_locked(source(&three_tables()), AMPLE_TIME).unwrap();
     let failed = conn.run_pending_migrations_locked(source(&migrations(&[("4_four", "NONSENSE", "")])), AMPLE_TIME);
     assert!(matches!(failed, Err(MigrationError::Failed { .. })), "{failed:?}");
-    assert_guide_says(&failed.unwrap_err(), &["#after-the-repair"]);
-    assert_guide_says(&AFTER_THE_REPAIR, &["a new connection", "Run the pending migrations"]);
+    assert!(failed.unwrap_err().to_string().ends_with("on a new connection"));
     let refused = conn.run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME);
     assert!(matches!(refused, Err(MigrationError::Lock(NamedLockError::Broken { .. }))), "{refused:?}");
 }

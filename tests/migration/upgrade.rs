@@ -14,7 +14,6 @@ use testkit::{
     backend::{Db, DbConnection},
     common::*,
     formats::*,
-    manual::assert_guide_says,
 };
 
 use crate::fixture::*;
@@ -215,7 +214,7 @@ fn an_upgrade_blocked_by_a_long_transaction_times_out_and_can_be_repeated() {
 }
 
 #[test]
-fn if_a_copy_of_the_crates_old_sql_fails_the_guide_advises_keeping_the_tables() {
+fn a_copy_of_the_crates_old_sql_that_fails_needs_no_repair() {
     let database = database_of(FIRST_RELEASE);
     for sql in [
         "CREATE TABLE named_lock_fences (name INT)",
@@ -225,9 +224,7 @@ fn if_a_copy_of_the_crates_old_sql_fails_the_guide_advises_keeping_the_tables() 
         let copy = migrations(&[("1_locks", sql, "")]);
         let error =
             database.connect().run_pending_migrations_locked(source(&copy), AMPLE_TIME).unwrap_err().to_string();
-        // The crate can't tell a copy from an application's own migration, so the usual repair follows.
-        assert!(error.contains("change nothing") && !error.contains("safe to repeat"), "{error}");
-        assert_guide_says(&error, &["keep this crate's tables", "1. Stop"]);
+        assert!(error.contains("has changed nothing") && !error.contains("safe to repeat"), "{error}");
     }
 }
 

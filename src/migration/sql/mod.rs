@@ -1,5 +1,9 @@
 //! The queries that this crate sends before and after it runs migrations.
 
+pub(super) mod activity;
+mod batch;
+pub(super) mod marks;
+pub(super) mod outline;
 pub(super) mod settings;
 
 use diesel::{
@@ -29,10 +33,10 @@ pub(crate) async fn can_read_versions<D: Driver<C>, C>(conn: &mut C) -> bool {
     D::batch(conn, "SELECT 1 FROM __diesel_schema_migrations LIMIT 0").await.is_ok()
 }
 
-/// Returns the migration versions that Diesel has recorded. Unlike Diesel's harness, this function creates no table, so
-/// it needs no lock.
+/// Returns the rows of Diesel's table, highest version first. Unlike Diesel's harness, this function creates no table,
+/// so it needs no lock. The `LIMIT` overrides `sql_select_limit`.
 pub(crate) async fn applied_versions<D: Driver<C>, C>(conn: &mut C) -> QueryResult<Vec<MigrationVersion<'static>>> {
-    let versions: Vec<Vec<u8>> =
-        D::rows(conn, sql::<Binary>("SELECT CAST(version AS BINARY) FROM __diesel_schema_migrations")).await?;
+    let query = "SELECT CAST(version AS BINARY) FROM __diesel_schema_migrations ORDER BY version DESC LIMIT 4294967295";
+    let versions: Vec<Vec<u8>> = D::rows(conn, sql::<Binary>(query)).await?;
     Ok(versions.iter().map(|version| String::from_utf8_lossy(version).into_owned().into()).collect())
 }

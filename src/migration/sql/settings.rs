@@ -9,7 +9,7 @@ use diesel::{
     sql_types::{Binary, Nullable},
 };
 
-use super::current_database;
+use super::{batch::quote, current_database};
 use crate::driver::{
     Driver,
     retry::{Failed, RetryOn, batch_with_retry, retry},
@@ -71,7 +71,7 @@ impl Settings {
         }
         match &self.database {
             Some(name) if self.database != now.database => {
-                batch_with_retry::<D, C>(conn, &format!("USE `{}`", name.replace('`', "``"))).await
+                batch_with_retry::<D, C>(conn, &format!("USE {}", quote(name))).await
             }
             _ => Ok(()),
         }

@@ -4,8 +4,7 @@ fn main() -> Result<(), Error> {
     for migrations in [migration::MIGRATIONS, MIGRATIONS] {
         // Unlike `establish`, a pool keeps trying for 30 seconds if the server is still starting.
         let pool_of_one = Pool::builder().max_size(1).build(manager())?;
-        let ran = pool_of_one.get()?.run_pending_migrations_locked(migrations, 10 * MINUTE);
-        ran.map_err(|error| error.to_string())?; // Makes `main` print the message, which says what to do.
+        pool_of_one.get()?.run_pending_migrations_locked(migrations, 10 * MINUTE)?;
     }
     // Give clones of this to your request handlers.
     let locks = NamedLockPool::new(Pool::new(manager())?);

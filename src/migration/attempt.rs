@@ -1,0 +1,213 @@
+//! Runs or reverts migrations under a [mark](super::mark), and decides whether a failed attempt keeps its mark.
+
+use std::{
+    error::Error,
+    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
+};
+
+use diesel::{
+    backend::Backend,
+    connection::{BoxableConnection, SimpleConnection},
+    migration::{Migration, Result},
+    result::{DatabaseErrorKind::SerializationFailure, Error::DatabaseError, QueryResult},
+};
+use diesel_migrations::MigrationHarness;
+use log::warn;
+
+use super::{
+    adapter::{ClosureMigration, with_connection},
+    error::Aftermath,
+    mark::{History, Mark},
+    sql::{
+        activity::Activity,
+        marks::{self, Transaction},
+        outline::Outline,
+    },
+    step::Step,
+    versions,
+};
+use crate::section::log_line::TARGET;
+
+/// Reads Diesel's table, after removing the marks that need no repair. The caller must hold the lock, because the rows
+/// of a running attempt look like those of a failed one.
+pub(super) fn read_history<DB: Backend>(harness: &mut impl MigrationHarness<DB>) -> Result<History> {
+    let history = History::new(harness.applied_migrations()?);
+    if history.leftovers.is_empty() && history.uncommitted.is_empty() {
+        return Ok(history);
+    }
+    remove_leftovers(harness, &history.leftovers);
+    for mark in &history.uncommitted {
+        with_connection(harness, |conn| {
+            if marks::all_tables_roll_back(conn)? { marks::remove_if_uncommitted(conn, mark) } else { Ok(()) }
+        })?;
+    }
+    Ok(History::new(harness.applied_migrations()?))
+}
+
+/// A failure is only logged, because this crate ignores leftovers.
+fn remove_leftovers<DB: Backend>(harness: &mut impl MigrationHarness<DB>, rows: &[String]) {
+    if !rows.is_empty()
+        && let Err(error) = with_connection(harness, |conn| marks::remove(conn, rows))
+    {
+        warn!(target: TARGET, "the rows {rows:?} in `__diesel_schema_migrations` are obsolete, but can't be deleted: {error}");
+    }
+}
+
+pub(super) struct Failure {
+    pub(super) source: Box<dyn Error + Send + Sync>,
+    pub(super) statement: Option<u32>,
+    pub(super) aftermath: Aftermath,
+}
+
+/// The attempts of one call.
+pub(super) struct Attempts {
+    /// The rows to delete together with the next mark, which saves a commit for each migration.
+    leftovers: Vec<String>,
+    /// The database that a migration has selected with `USE`. As in Diesel, it also applies to the later migrations.
+    elsewhere: Option<String>,
+    /// The result of [`Outline::can_read`] for the source of the migrations.
+    can_read_sql: bool,
+}
+
+impl Attempts {
+    pub(super) fn new(history: &History, can_read_sql: bool) -> Self {
+        Self { leftovers: history.leftovers.clone(), elsewhere: None, can_read_sql }
+    }
+
+    /// Runs or reverts a migration, and has the harness record the result.
+    pub(super) fn take<DB: Backend>(
+        &mut self,
+        harness: &mut impl MigrationHarness<DB>,
+        step: Step,
+        migration: &dyn Migration<DB>,
+    ) -> std::result::Result<(), Failure> {
+        if versions::is_own(&migration.name().version()) {
+            let failure = |source| Failure { source, statement: None, aftermath: Aftermath::Repeatable };
+            return step.record(migration, harness).map_err(failure);
+        }
+        let mut attempt = Attempt {
+            migration,
+            mark: Mark::new(step, &migration.name().version()),
+            outline: if self.can_read_sql { Outline::read(migration, step) } else { Outline::default() },
+            statement: None,
+            aftermath: Aftermath::Unchanged,
+        };
+        let marked = ClosureMigration::new(migration.name(), migration.metadata(), |conn| attempt.run(conn, self));
+        let mut recorded = step.record(&marked, harness);
+        if recorded.is_ok() && !migration.metadata().run_in_transaction() {
+            // Without autocommit, the record is not committed yet, so it could be lost while the mark is deleted.
+            // Diesel begins this query with `CREATE TABLE IF NOT EXISTS`, which commits.
+            recorded = harness.applied_migrations().map(drop);
+        }
+        recorded.map_err(|source| Failure { source, statement: attempt.statement, aftermath: attempt.aftermath })
+    }
+
+    /// Removes the last mark. Call this after all attempts have succeeded.
+    pub(super) fn finish<DB: Backend>(self, harness: &mut impl MigrationHarness<DB>) {
+        remove_leftovers(harness, &self.leftovers);
+    }
+}
+
+struct Attempt<'m, DB> {
+    migration: &'m dyn Migration<DB>,
+    mark: Mark,
+    outline: Outline,
+    statement: Option<u32>,
+    /// What the user must be told if the attempt goes no further. Each step that changes the answer updates it first.
+    aftermath: Aftermath,
+}
+
+impl<DB: Backend> Attempt<'_, DB> {
+    fn run(&mut self, conn: &mut dyn BoxableConnection<DB>, call: &mut Attempts) -> Result<()> {
+        self.write_mark(conn, call)?;
+        call.leftovers = self.mark.rows().into();
+        self.aftermath = Aftermath::Marked;
+        // If the examination fails, as it does on a lost connection, the mark stays.
+        match catch_unwind(AssertUnwindSafe(|| self.mark.step.apply(self.migration, conn))) {
+            Ok(Ok(())) => {
+                call.elsewhere = marks::return_to_table(conn)?;
+                Ok(())
+            }
+            Ok(Err(error)) => {
+                let _ = self.examine(conn, Some(&*error));
+                Err(error)
+            }
+            Err(panic) => {
+                let _ = self.examine(conn, None);
+                resume_unwind(panic)
+            }
+        }
+    }
+
+    fn write_mark(&mut self, conn: &mut dyn SimpleConnection, call: &Attempts) -> Result<()> {
+        let transaction = match (self.migration.metadata().run_in_transaction(), self.outline.may_roll_back) {
+            (false, _) => Transaction::None,
+            (true, true) => Transaction::WithoutWitness,
+            (true, false) => Transaction::WithWitness,
+        };
+        let Err(error) = marks::begin(conn, &self.mark, &call.leftovers, transaction, call.elsewhere.as_deref()) else {
+            return Ok(());
+        };
+        if let Some(grant) = marks::missing_grant(conn, &self.mark) {
+            return Err(format!("the account could not delete the migration's mark, so it needs: {grant}").into());
+        }
+        // The mark may be committed. On a read-only server, it is not, and deleting it would fail.
+        let removed = marks::roll_back(conn).and_then(|()| match marks::has_row(conn, &self.mark.row())? {
+            true => marks::remove(conn, &self.mark.rows()),
+            false => Ok(()),
+        });
+        if removed.is_err() {
+            self.aftermath = Aftermath::UnchangedButMarked;
+        }
+        Err(error.into())
+    }
+
+    /// Rolls back what the failed migration has not committed, and removes the mark if nothing else is left. `error` is
+    /// `None` after a panic.
+    fn examine(
+        &mut self,
+        conn: &mut dyn SimpleConnection,
+        error: Option<&(dyn Error + Send + Sync + 'static)>,
+    ) -> QueryResult<()> {
+        let activity = Activity::read(conn).ok();
+        // Diesel's error type for files of SQL is private, so only the message identifies it.
+        let prefix = format!("Failed to run {} with: ", self.migration.name());
+        let is_one_batch = error.is_some_and(|error| error.to_string().starts_with(&prefix));
+        self.statement = activity.as_ref().filter(|_| is_one_batch).and_then(Activity::failed_in_batch);
+        let is_undone = marks::roll_back_migration(conn)?;
+        let is_in_own_transaction = self.outline.first_begins_transaction && marks::is_in_explicit_transaction(conn);
+        marks::roll_back(conn)?;
+        marks::return_to_table(conn)?;
+
+        // A batch ends at its first error. Code in Rust could also have ignored an error, and gone on.
+        let diesel_error = error.and_then(|error| error.downcast_ref());
+        let stopped_at_error = is_one_batch || matches!(diesel_error, Some(DatabaseError(SerializationFailure, _)));
+        let is_unchanged = match (is_undone, activity) {
+            (Some(is_undone), _) => is_undone,
+            (None, None) => false,
+            (None, Some(activity)) if activity.is_empty() => true,
+            (None, Some(activity)) => {
+                let is_one_statement = activity.is_one_failed_statement() && !self.outline.first_replaces_table;
+                let is_one_transaction = is_in_own_transaction && activity.begins == 1;
+                // The server itself has rolled back the whole transaction, as it does after a deadlock.
+                let is_aborted = stopped_at_error && marks::has_row(conn, &self.mark.witness_row())?;
+                (is_one_statement || is_one_transaction || is_aborted)
+                    && !activity.has_ended_transaction
+                    && (!activity.has_compound || self.outline.first_drops_one_object)
+                    && (!activity.has_writes || marks::all_tables_roll_back(conn)?)
+            }
+        };
+        if is_unchanged {
+            self.aftermath = Aftermath::UnchangedButMarked;
+            marks::remove(conn, &self.mark.rows())?;
+            self.aftermath = Aftermath::Unchanged;
+        } else {
+            // The rollback may have restored the witness, and the next start would then remove the mark.
+            marks::remove(conn, &[self.mark.witness_row()])?;
+            if !marks::has_row(conn, &self.mark.row())? {
+                self.aftermath = Aftermath::Repeatable;
+            }
+        }
+        Ok(())
+    }
+}
