@@ -19,6 +19,7 @@ mod cpu;
 mod distributed_lock;
 mod figure;
 mod instructions;
+mod migrations;
 mod nonblocking;
 mod permits;
 mod pin;
@@ -36,7 +37,7 @@ mod threads;
 mod transaction;
 
 /// Each case runs in its own process, because only some cases pin their process to one CPU.
-const CASES: [Case; 12] = [
+const CASES: [Case; 13] = [
     ("service", service::measure),
     ("blocking", section::blocking),
     ("async", section::nonblocking),
@@ -48,6 +49,7 @@ const CASES: [Case; 12] = [
     ("processes", processes::measure),
     ("permits", permits::measure),
     ("quorum", quorum::measure),
+    ("migrations", migrations::measure),
     ("scale", scale::measure),
 ];
 
