@@ -141,6 +141,7 @@ compile_error!(
 pub mod docs;
 mod driver;
 mod error;
+mod escape;
 #[cfg(feature = "fence")]
 pub mod fence;
 #[cfg(feature = "job")]

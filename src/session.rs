@@ -5,6 +5,8 @@ use std::{
     time::Duration,
 };
 
+use crate::escape::Escaped;
+
 /// The id of a session on its server, as returned by `CONNECTION_ID()` and accepted by `KILL`.
 ///
 /// ```
@@ -181,9 +183,7 @@ impl fmt::Display for SessionInfo {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut text = String::new();
         self.describe(&mut text)?;
-        let line = text.split_whitespace().collect::<Vec<_>>().join(" ");
-        line.chars()
-            .try_for_each(|c| if c.is_control() { write!(f, "{}", c.escape_default()) } else { f.write_char(c) })
+        Escaped(&text.split_whitespace().collect::<Vec<_>>().join(" ")).fmt(f)
     }
 }
 

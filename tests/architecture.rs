@@ -7,7 +7,8 @@ use std::{
 };
 
 /// The layers, lowest first. A module may import only from layers below its own, which rules out cycles.
-const LAYERS: [&[&str]; 9] = [
+const LAYERS: [&[&str]; 10] = [
+    &["escape"],
     &["name", "session", "time"],
     &["error", "queue", "statement"],
     &["driver"],

@@ -29,6 +29,7 @@ use sha2::{Digest, Sha256};
 
 pub(crate) use self::folding::folded;
 use self::text::{Text, excerpt};
+use crate::escape::Escaped;
 
 /// A validated lock name that is cheap to clone.
 ///
@@ -102,7 +103,7 @@ pub enum InvalidName {
     #[error("list of lock names is empty: a section over several locks needs at least one name")]
     NoNames,
     /// Two names for [`NamedLock::all_of`](crate::NamedLock::all_of) differ only in letter case.
-    #[error("lock names `{0}` and `{1}` differ only in letter case: one lock on MySQL, two on MariaDB; rename one")]
+    #[error("lock names `{}` and `{}` differ only in letter case: one lock on MySQL, two on MariaDB; rename one", .0.escaped(), .1.escaped())]
     DifferOnlyInCase(LockName, LockName),
 }
 
@@ -279,6 +280,14 @@ pub(crate) fn in_locking_order(mut names: Vec<LockName>) -> Result<Vec<LockName>
     match names.windows(2).find(|pair| folded(pair[0].as_str()) == folded(pair[1].as_str())) {
         Some(pair) => Err(InvalidName::DifferOnlyInCase(pair[0].clone(), pair[1].clone())),
         None => Ok(names),
+    }
+}
+
+impl LockName {
+    /// Returns the name for a message or a log line. `Display` can't escape it, because the names of other locks are
+    /// built with `Display`, and must not change.
+    pub(crate) fn escaped(&self) -> impl fmt::Display {
+        Escaped(&self.0)
     }
 }
 

@@ -43,7 +43,7 @@ impl fmt::Display for Names {
         write!(f, "named lock")?;
         let names = self.as_slice();
         for (index, name) in names.iter().take(SHOWN).enumerate() {
-            write!(f, "{}`{name}`", if index == 0 { " " } else { ", " })?;
+            write!(f, "{}`{}`", if index == 0 { " " } else { ", " }, name.escaped())?;
         }
         match names.len().saturating_sub(SHOWN) {
             0 => Ok(()),
