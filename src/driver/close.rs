@@ -1,24 +1,26 @@
 //! Closes a borrowed async connection, in any state and without waiting.
 //!
 //! diesel-async has no function for this purpose. However, mysql_async closes its socket, before any I/O, if a prepared
-//! statement is executed without its parameters. So a section remembers the first statement that it prepares, and
-//! executes that statement without parameters when it needs to close the connection.
+//! statement is executed without its parameters. Diesel does not reveal which statements a connection has prepared. So
+//! the crate remembers the queries that this process has sent, and tries each of them when it needs to close a
+//! connection.
 
 use std::{
     any::TypeId,
-    collections::BTreeMap,
-    marker::PhantomData,
+    cell::Cell,
     pin::pin,
-    sync::{Mutex, PoisonError},
+    sync::{LazyLock, Mutex, MutexGuard, PoisonError},
     task::{Context, Poll, Waker},
 };
 
 use diesel::{
+    IntoSql,
     mysql::Mysql,
     query_builder::{AstPass, QueryFragment, QueryId, bind_collector::RawBytesBindCollector},
     result::QueryResult,
+    sql_types::Integer,
 };
-use diesel_async::{AsyncConnectionCore, SimpleAsyncConnection};
+use diesel_async::SimpleAsyncConnection;
 use tokio::task::{consume_budget, unconstrained};
 
 use super::{
@@ -37,10 +39,24 @@ pub(crate) trait Handle {
     fn conn(&mut self) -> &mut Self::Conn;
 
     /// Remembers a query that is about to be sent, so that `close_socket` can use it later.
-    fn remember<Q: Sql>(&mut self, _query: &Q) {}
+    fn remember<Q: Sql>(&mut self, query: &Q) {
+        KnownQuery::remember(query);
+    }
 
-    /// Closes the socket. Has no effect unless the remembered query is in the statement cache.
-    fn close_socket(&mut self) {}
+    /// Returns the query that is most likely to be in the connection's statement cache.
+    fn likely_cached(&self) -> Option<KnownQuery> {
+        None
+    }
+
+    /// Closes the socket. Has no effect unless a remembered query is in the statement cache.
+    fn close_socket(&mut self) {
+        let (likely, others) = (self.likely_cached(), known_queries().clone());
+        let mut queries = likely.into_iter().chain(others).peekable();
+        block_socket_io();
+        // Try the first query twice, because the first call might stop after it has freed an earlier, uncached
+        // statement.
+        let _ = queries.peek().copied().into_iter().chain(queries).any(|query| query.close(self.conn()));
+    }
 
     /// Closes the socket if possible, and otherwise asks the server to kill the session.
     ///
@@ -61,21 +77,19 @@ impl<C: AnyConnection> Handle for C {
     }
 }
 
-/// The connection of a section, together with a remembered statement that can be used to close its socket.
+/// The connection of a section, together with the first query that the section has sent.
 pub(crate) struct Closable<P: Access> {
     pub(crate) conn: P,
-    execute_without_values: Option<fn(&mut P::Target, usize)>,
-    bind_count: usize,
+    first_query: Option<KnownQuery>,
 }
 
 impl<P: Access> Closable<P> {
     pub(crate) fn new(conn: P) -> Self {
-        Self { conn, execute_without_values: None, bind_count: 0 }
+        Self { conn, first_query: None }
     }
 
     pub(crate) fn reborrow(&mut self) -> Closable<Reborrowed<'_, P>> {
-        let Self { execute_without_values, bind_count, .. } = *self;
-        Closable { conn: Reborrowed(&mut self.conn), execute_without_values, bind_count }
+        Closable { conn: Reborrowed(&mut self.conn), first_query: self.first_query }
     }
 }
 
@@ -87,43 +101,70 @@ impl<P: Access<Target: AnyConnection>> Handle for Closable<P> {
     }
 
     fn remember<Q: Sql>(&mut self, query: &Q) {
-        if self.execute_without_values.is_none()
-            && let Some(id) = Q::query_id()
-        {
-            self.bind_count = bind_count(id, query);
-            self.execute_without_values = Some(|conn, count| {
-                let _ = poll_once(conn.execute_returning_count(WithoutValues::<Q>(count, PhantomData)));
-            });
+        if self.first_query.is_none() {
+            self.first_query = KnownQuery::remember(query);
         }
     }
 
-    fn close_socket(&mut self) {
-        if let Some(execute) = self.execute_without_values {
-            block_socket_io();
-            // Execute twice, because the first call might stop after it has freed an earlier, uncached statement.
-            execute(self.conn.connection(), self.bind_count);
-            execute(self.conn.connection(), self.bind_count);
-        }
+    fn likely_cached(&self) -> Option<KnownQuery> {
+        self.first_query
     }
 }
 
-/// Returns the number of parameters of `query`. The result is cached per query type, because counting allocates.
-fn bind_count(id: TypeId, query: &dyn QueryFragment<Mysql>) -> usize {
-    static COUNTS: Mutex<BTreeMap<TypeId, usize>> = Mutex::new(BTreeMap::new());
-    *COUNTS.lock().unwrap_or_else(PoisonError::into_inner).entry(id).or_insert_with(|| {
-        let mut parameters = RawBytesBindCollector::new();
-        query.collect_binds(&mut parameters, &mut (), &Mysql).map_or(0, |()| parameters.binds.len())
-    })
+/// A query that may be in a connection's statement cache.
+#[derive(Clone, Copy)]
+pub(crate) struct KnownQuery {
+    cache_key: TypeId,
+    bind_count: usize,
 }
 
-/// A statement with the cache key of `Q` and the given number of parameters. The parameters have no types, so
+/// Returns the queries that this process has sent. The list begins with the ping of diesel-async's pools, which is
+/// prepared on most pooled connections before any of our queries.
+fn known_queries() -> MutexGuard<'static, Vec<KnownQuery>> {
+    static KNOWN: LazyLock<Mutex<Vec<KnownQuery>>> =
+        LazyLock::new(|| Mutex::new(KnownQuery::of(&diesel::select(1.into_sql::<Integer>())).into_iter().collect()));
+    KNOWN.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl KnownQuery {
+    /// Returns `None` if Diesel does not cache the query by its type.
+    fn of<Q: QueryId + QueryFragment<Mysql>>(query: &Q) -> Option<Self> {
+        let (cache_key, mut parameters) = (Q::query_id()?, RawBytesBindCollector::new());
+        query.collect_binds(&mut parameters, &mut (), &Mysql).ok()?;
+        Some(Self { cache_key, bind_count: parameters.binds.len() })
+    }
+
+    /// Adds the query to [`known_queries`] unless it is there already.
+    fn remember<Q: Sql>(query: &Q) -> Option<Self> {
+        let (cache_key, mut known) = (Q::query_id()?, known_queries());
+        let found = known.iter().copied().find(|known| known.cache_key == cache_key);
+        found.or_else(|| Self::of(query).inspect(|new| known.push(*new)))
+    }
+
+    /// Executes the query without its parameters, which closes the socket if the query is in the statement cache.
+    ///
+    /// Returns `true` if the driver has reported the missing parameters. The driver's errors have no numbers. If their
+    /// text changes, the caller merely tries more queries than necessary.
+    fn close<C: AnyConnection>(self, conn: &mut C) -> bool {
+        CACHE_KEY.set(Some(self.cache_key));
+        let executed = poll_once(conn.execute_returning_count(WithoutValues(self.bind_count)));
+        matches!(executed, Poll::Ready(Err(error)) if error.to_string().contains("Statement takes"))
+    }
+}
+
+thread_local! {
+    /// The cache key of [`WithoutValues`]. It can't be a field, because `QueryId::query_id` does not take `self`.
+    static CACHE_KEY: Cell<Option<TypeId>> = const { Cell::new(None) };
+}
+
+/// A statement with the cache key [`CACHE_KEY`] and the given number of parameters. The parameters have no types, so
 /// diesel-async passes none of them to mysql_async.
-struct WithoutValues<Q>(usize, PhantomData<Q>);
+struct WithoutValues(usize);
 
-impl<DB: NamedLockBackend, Q> QueryFragment<DB> for WithoutValues<Q> {
+impl<DB: NamedLockBackend> QueryFragment<DB> for WithoutValues {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
-        // This text is used only if `Q` is not in the cache, and must never reach the server. mysql_async refuses the
-        // text because it mixes positional and named placeholders.
+        // This text is used only if the key is not in the cache, and must never reach the server. mysql_async refuses
+        // the text because it mixes positional and named placeholders.
         out.push_sql("DO ?, :close_connection");
         let mut parameters = RawBytesBindCollector::<DB>::new();
         parameters.binds.resize(self.0, None);
@@ -131,9 +172,12 @@ impl<DB: NamedLockBackend, Q> QueryFragment<DB> for WithoutValues<Q> {
     }
 }
 
-impl<Q: QueryId> QueryId for WithoutValues<Q> {
-    type QueryId = Q::QueryId;
-    const HAS_STATIC_QUERY_ID: bool = true;
+impl QueryId for WithoutValues {
+    type QueryId = Self;
+
+    fn query_id() -> Option<TypeId> {
+        CACHE_KEY.get()
+    }
 }
 
 /// Uses up the task's cooperative budget, so that tokio writes nothing to any socket until the task has yielded. Has no

@@ -2,6 +2,7 @@
 //! (the default) or `TEST_SERVER=mysql`.
 
 mod aborted_transactions;
+mod cancelled_calls;
 #[cfg(feature = "migrations")]
 mod character_sets;
 mod checkouts;

@@ -147,7 +147,8 @@ async fn without_a_statement_cache_a_section_cancelled_after_an_abort_keeps_its_
     let (aborter, name) = (Aborter::with_alter(), unique_name("aborted"));
     let mut conn = connect_to(&aborter.url).await;
     conn.set_prepared_statement_cache_size(CacheSize::Disabled);
-    let section = conn.with_named_lock_transaction(&*name, AMPLE_TIME, async |conn| -> QueryResult<()> {
+    let section = conn.with_named_lock(&*name, AMPLE_TIME, async |conn| -> QueryResult<()> {
+        begin(conn).await?;
         conn.batch_execute(&aborter.last_write()).await?;
         aborter.abort();
         pending().await

@@ -1,9 +1,8 @@
-//! Closes a connection, or marks it as broken, if the future that uses it is dropped.
+//! Closes a connection, and marks it as broken, if the future that uses it is dropped.
 //!
 //! A dropped future may leave a response unread, and the next statement would mistake that response for its own. This
-//! module has two drop guards for that case. `CloseOnDrop` covers a whole section, and closes the connection.
-//! `PoisonOnDrop` covers individual queries, and marks the connection as broken. Some pools reuse such a connection
-//! anyway, so `kill_on_drop` returns a `PoisonOnDrop` that also kills the session.
+//! module has two drop guards for that case. `CloseOnDrop` covers a whole section, and `PoisonOnDrop` covers any other
+//! call.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -195,19 +194,22 @@ impl<P: AsyncAccess> Drop for CloseOnDrop<P> {
     }
 }
 
-/// A drop guard that marks the connection as broken if the enclosing future is dropped before it calls
-/// [`disarm_poison`]. Without this guard, the next statement would mistake an outstanding response for its own.
+/// A drop guard that [poisons](poison) the connection if the enclosing future is dropped before it calls
+/// [`disarm_poison`].
 pub(crate) type PoisonOnDrop<'c, C> = ScopeGuard<&'c mut C, fn(&'c mut C)>;
 
 pub(crate) fn poison_on_drop<C: AnyConnection>(conn: &mut C) -> PoisonOnDrop<'_, C> {
-    scopeguard::guard(conn, |conn| status::mark_broken(conn))
+    scopeguard::guard(conn, poison)
 }
 
-/// Returns a drop guard that marks the connection as broken and also kills the session. The kill is needed because some
-/// pools reuse a connection that is marked as broken. The kill also makes any enclosing section on this connection lose
-/// its lock, just as dropping an inner section does.
-pub(crate) fn kill_on_drop<C: AnyConnection>(conn: &mut C) -> PoisonOnDrop<'_, C> {
-    scopeguard::guard(conn, |conn| mark_and_close::<C>(conn, Handle::close_or_kill))
+pub(crate) use poison_on_drop as kill_on_drop;
+
+/// Marks the connection as broken and closes it, which also frees the locks of any enclosing section.
+///
+/// The mark alone is not enough. It does not stop the application's own statements, which would mistake an outstanding
+/// response for their own, and some pools reuse a marked connection.
+pub(crate) fn poison<C: AnyConnection>(conn: &mut C) {
+    mark_and_close(conn, Handle::close_or_kill);
 }
 
 /// Disarms the drop guard, so that the connection stays usable. Call this only when no response is outstanding.

@@ -130,7 +130,7 @@ impl<C: AnyOwnedConnection> NamedLockGuard<C> {
     /// Like [`run_transaction`](NamedLock::run_transaction), this method retries a `ROLLBACK` that `KILL QUERY` has
     /// interrupted. Diesel's method does not.
     ///
-    /// If you drop the future, the connection is marked as broken.
+    /// If you drop the future, the connection is closed, which frees the lock.
     ///
     /// If you catch a panic of `work`, [drop the guard](crate::docs::guards#when-a-guard-is-dropped). The transaction
     /// stays open after the panic, so the guard's next `transaction` would return `Ok` without being stored.
@@ -154,7 +154,7 @@ impl<C: AnyOwnedConnection> NamedLockGuard<C> {
     /// trip.
     ///
     /// Even if the result is `true`, the lock may be lost right after the server has responded. If you drop the future,
-    /// the connection is marked as broken.
+    /// the connection is closed, which frees the lock.
     ///
     /// # Errors
     ///

@@ -4,7 +4,7 @@ use diesel::result::{Error, QueryResult};
 use diesel_async::TransactionManager;
 use scopeguard::ScopeGuard;
 
-use super::work::AsyncWork;
+use super::{cancel::poison, work::AsyncWork};
 use crate::{
     driver::{connection::nonblocking::AnyConnection, nonblocking::Nonblocking, status::nonblocking as status},
     section::queries::{roll_back_after_failed_commit, roll_back_raw_sql},
@@ -13,8 +13,8 @@ use crate::{
 /// Runs `work` inside a transaction, like Diesel's `transaction`, but retries a `ROLLBACK` that `KILL QUERY` has
 /// interrupted. Diesel does not retry the `ROLLBACK`, and treats the connection as broken instead.
 ///
-/// If the future is dropped for any reason other than a panic, the connection is marked as broken. The transaction is
-/// still open in that case, and a response from the server may be outstanding.
+/// If the future is dropped for any reason other than a panic, the connection is closed. The transaction is still open
+/// in that case, and a response from the server may be outstanding.
 ///
 /// # Errors
 ///
@@ -30,9 +30,9 @@ where
     E: From<Error> + Send,
     for<'r> F: AsyncFnOnce(&'r mut C) -> Result<T, E> + AsyncWork<&'r mut C, Result<T, E>, Future: Send> + Send,
 {
-    // Mark the connection as broken if this future is dropped, but not if the drop is caused by a panic. After a panic,
-    // the transaction is rolled back when the section releases its lock.
-    let mut conn = scopeguard::guard_on_success(conn, status::mark_broken);
+    // Close the connection if this future is dropped, but not if the drop is caused by a panic. After a panic, the
+    // transaction is rolled back when the section releases its lock.
+    let mut conn = scopeguard::guard_on_success(conn, poison);
     let done = run(&mut **conn, work).await;
     ScopeGuard::into_inner(conn);
     done

@@ -72,7 +72,7 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledGuard<P, DB> {
     /// Runs `work` inside a transaction. See
     /// [`NamedLockGuard::transaction`](crate::nonblocking::NamedLockGuard::transaction) for details.
     ///
-    /// If the future is dropped, the connection is marked as broken.
+    /// If the future is dropped, the connection is closed, which frees the lock.
     ///
     /// If you catch a panic of `work`, [drop the guard](crate::docs::guards#when-a-guard-is-dropped). The transaction
     /// stays open after the panic, so the guard's next `transaction` would return `Ok` without being stored.
@@ -97,7 +97,7 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledGuard<P, DB> {
     /// Queries the server, and returns whether the session holds the lock at this moment. If the guard has several
     /// locks, returns whether the session holds all of them. This takes one round trip.
     ///
-    /// If the future is dropped, the connection is marked as broken.
+    /// If the future is dropped, the connection is closed, which frees the lock.
     ///
     /// # Errors
     ///
