@@ -4,6 +4,7 @@ mod cancellation;
 mod demotion;
 mod failover;
 mod fixture;
+mod handshakes;
 mod managers;
 mod namespaces;
 mod overload;

@@ -15,7 +15,8 @@ use tokio::{
 use super::{
     Shared,
     connection_pool::ConnectionPool,
-    hand_off::{KillOnDrop, PooledLock, Turn},
+    hand_off::{PooledLock, Turn},
+    kill::KillOnDrop,
 };
 use crate::{
     driver::{RESPONSE_LIMIT, close::Closable},

@@ -54,28 +54,10 @@ where
 {
     type Connection = deadpool::managed::Object<M>;
 
-    /// Checks out a connection, with a time limit for deadpool's test of the connection. By default, that test waits
-    /// forever if the connection is dead.
+    /// Checks out a connection, with a time limit for deadpool's test of the connection. If this future is dropped while
+    /// deadpool is connecting, a background task finishes the handshake.
     async fn get(&self) -> Result<Self::Connection, Box<dyn Error + Send + Sync>> {
-        use crate::driver::RESPONSE_LIMIT;
-
-        let mut timeouts = self.timeouts();
-        if timeouts.wait.filter(|wait| !wait.is_zero()).or(timeouts.create).or(timeouts.recycle).is_some() {
-            timeouts.recycle.get_or_insert(RESPONSE_LIMIT);
-            return Ok(self.timeout_get(&timeouts).await?);
-        }
-        // deadpool needs a runtime to enforce timeouts, and a pool that has no timeouts may not have been given one. So
-        // use tokio's timeout instead. If that timeout expires while deadpool is testing a connection, that connection
-        // is dropped.
-        let mut limit = RESPONSE_LIMIT;
-        loop {
-            // If there is no idle connection to test, a slow checkout may mean that the pool is exhausted or the server
-            // is slow. Double the limit in that case, so that the checkout can eventually succeed.
-            limit = if self.status().available > 0 { RESPONSE_LIMIT } else { 2 * limit };
-            if let Ok(conn) = tokio::time::timeout(limit, self.get()).await {
-                return Ok(conn?);
-            }
-        }
+        Ok(super::deadpool_checkout::check_out(self).await?)
     }
 
     fn size(&self) -> usize {

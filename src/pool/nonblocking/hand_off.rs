@@ -1,24 +1,19 @@
 //! Ends a pooled section, either by releasing the lock or by handing it off to the next task.
 
-use std::{sync::Arc, time::Duration};
-
-use tokio::{runtime::Handle, time::timeout};
-
-use super::{Shared, connection_pool::ConnectionPool};
+use super::{connection_pool::ConnectionPool, kill::KillOnDrop};
 use crate::{
-    driver::{close::Closable, nonblocking::Nonblocking},
+    driver::nonblocking::Nonblocking,
     lock::{
         nonblocking::{
-            cancel::{AnyOwnedConnection, CloseOnDrop, OwnedConnection, kill_on_drop},
+            cancel::{AnyOwnedConnection, CloseOnDrop, OwnedConnection, poison},
             section::{ActiveSection, Finished},
         },
         owned::Owned,
     },
-    name::{LockName, names::Names},
+    name::LockName,
     pool::protocol::{HandOffCount, HandOffs},
     queue::{line, tasks::Tasks},
-    section::{kill::kill_holder, log_line, outcome::Section, tracker::LockTracker},
-    session::ConnectionId,
+    section::{log_line, outcome::Section},
     statement::backend::NamedLockBackend,
 };
 
@@ -77,7 +72,7 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledLock<P, DB> {
     /// transaction open with raw SQL.
     pub(super) async fn end_after_panic(self) {
         let close = |mut conn| {
-            drop(kill_on_drop(&mut conn));
+            poison(&mut conn);
             P::Connection::close(conn);
         };
         let _ = self.release_with((), close).await;
@@ -136,49 +131,3 @@ async fn release_kept<C: AnyOwnedConnection>(mut armed: CloseOnDrop<Owned<C>>) -
 }
 
 const HAS_TURN: &str = "a lock that is handed off is in its turn";
-
-/// A drop guard that kills a session if that session still holds its lock. The `KILL` is sent on another connection.
-/// Closing the session's own connection is not enough, because the server finishes a running statement before it
-/// notices the closed connection.
-///
-/// The session's id was reported by the server itself, and the server confirms before the kill that this id still holds
-/// the lock. Even so, another client may hold the same lock under the same id, for example after a server restart, or
-/// because ProxySQL has given it the closed connection's session. That client's session would be killed, and its
-/// section would fail. `docs/deployments.md` names the setting that stops ProxySQL from reusing the session.
-pub(super) struct KillOnDrop<P: ConnectionPool<DB>, DB: NamedLockBackend> {
-    /// `None` after `disarm`, which cancels the kill.
-    shared: Option<Arc<Shared<P, DB>>>,
-    session: ConnectionId,
-    names: Names,
-}
-
-impl<P: ConnectionPool<DB>, DB: NamedLockBackend> KillOnDrop<P, DB> {
-    pub(super) fn new(shared: &Arc<Shared<P, DB>>, session: ConnectionId, names: &Names) -> Self {
-        Self { shared: Some(shared.clone()), session, names: names.clone() }
-    }
-
-    pub(super) fn disarm(&mut self) {
-        self.shared = None;
-    }
-}
-
-impl<P: ConnectionPool<DB>, DB: NamedLockBackend> Drop for KillOnDrop<P, DB> {
-    fn drop(&mut self) {
-        if let (Some(shared), Ok(runtime)) = (self.shared.take(), Handle::try_current()) {
-            let (session, names) = (self.session, self.names.clone());
-            runtime.spawn(async move { kill(&shared.pool, session, names).await });
-        }
-    }
-}
-
-/// How long [`kill`] waits for a connection on which to send `KILL`.
-const CHECKOUT_TIMEOUT: Duration = Duration::from_secs(30);
-
-async fn kill<P: ConnectionPool<DB>, DB: NamedLockBackend>(pool: &P, session: ConnectionId, names: Names) {
-    // If no connection is available in time, skip the kill. The session then ends when its running statement finishes.
-    let Ok(Ok(conn)) = timeout(CHECKOUT_TIMEOUT, pool.get()).await else { return };
-    let mut armed = CloseOnDrop::new(Closable::new(Owned(conn)), LockTracker::new(names.clone()));
-    // The session acquired all of the locks, so it is enough to check that it holds the first one.
-    let _ = kill_holder::<Nonblocking, _>(armed.parts().0, session, names.first()).await;
-    drop(armed.disarm());
-}

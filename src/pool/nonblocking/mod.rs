@@ -7,13 +7,16 @@
 //! Unlike a thread, a task can be cancelled at any `await`. If the caller's task is cancelled while it waits for the
 //! lock on the server, a background task may continue that wait for the next caller. This is called an *inherited wait*
 //! (`acquire.rs` and `inherited.rs`). If the caller's task is cancelled while it holds the lock, its connection is
-//! closed and its session is killed (`KillOnDrop`).
+//! closed and its session is killed (`kill.rs`).
 
 pub(crate) mod acquire;
 pub(crate) mod connection_pool;
+#[cfg(feature = "deadpool")]
+mod deadpool_checkout;
 pub(crate) mod guard;
 pub(crate) mod hand_off;
 mod inherited;
+mod kill;
 pub(crate) mod section;
 
 use std::{fmt, marker::PhantomData, sync::Arc, time::Duration};
@@ -21,7 +24,7 @@ use std::{fmt, marker::PhantomData, sync::Arc, time::Duration};
 use diesel::mysql::Mysql;
 
 pub use self::{connection_pool::ConnectionPool, guard::PooledGuard};
-use self::{hand_off::HandOff, inherited::InheritedWaits, section::PooledSection};
+use self::{hand_off::HandOff, inherited::InheritedWaits, kill::WaitingKills, section::PooledSection};
 use super::{events::HandleLockEvent, protocol::HandOffs};
 use crate::{
     error::NamedLockError,
@@ -66,7 +69,7 @@ use crate::{
 /// queue inherits that wait and its connection. If there is no next task, the connection is closed.
 ///
 /// If the section is running, its session is killed, and then the next task gets its turn. If one of the section's
-/// statements is still executing, the pool uses a second connection to kill the session. See
+/// statements is still executing, the pool kills the session from the next connection that becomes available. See
 /// [Cancellation](crate::docs::nonblocking#cancellation).
 ///
 /// # What it does not promise
@@ -98,6 +101,7 @@ struct Shared<P: ConnectionPool<DB>, DB: NamedLockBackend> {
     hand_offs: HandOffs,
     inherited: InheritedWaits,
     closing: Arc<ClosingSessions>,
+    waiting_kills: WaitingKills<P::Connection>,
 }
 
 impl<P: ConnectionPool<DB>, DB: NamedLockBackend> NamedLockPool<P, DB> {
@@ -352,7 +356,8 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> NamedLockPoolBuilder<P, DB> {
     pub fn build(self) -> NamedLockPool<P, DB> {
         let Self { pool, hand_offs, .. } = self;
         let (inherited, closing) = Default::default();
-        NamedLockPool(Arc::new(Shared { queue: Queue::new(), pool, hand_offs, inherited, closing }))
+        let (queue, waiting_kills) = (Queue::new(), WaitingKills::new());
+        NamedLockPool(Arc::new(Shared { queue, pool, hand_offs, inherited, closing, waiting_kills }))
     }
 }
 

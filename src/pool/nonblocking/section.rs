@@ -17,7 +17,8 @@ use super::{
     NamedLockPool, Shared,
     acquire::{Turns, acquire},
     connection_pool::ConnectionPool,
-    hand_off::{HandOff, KillOnDrop, PooledLock, Turn},
+    hand_off::{HandOff, PooledLock, Turn},
+    kill::KillOnDrop,
 };
 use crate::{
     error::NamedLockError,
@@ -137,7 +138,7 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledSection<P, DB> {
     async fn check_out(&mut self) -> Result<P::Connection, NamedLockError> {
         let deadline = self.request.deadline;
         let start = Instant::now();
-        let conn = timeout(checkout_limit(deadline, Duration::MAX), self.shared.pool.get()).await;
+        let conn = timeout(checkout_limit(deadline, Duration::MAX), self.shared.check_out()).await;
         self.wait_times.in_checkout += start.elapsed();
         let conn = conn.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut).into()));
         conn.map_err(|source| self.wait_times.no_connection(&self.lock.names()[0], deadline, source))
