@@ -50,7 +50,9 @@ where
     }
 
     /// Sets the preferred *home*, which is the node whose connection the closure receives. If the lock is not held on
-    /// this node, the default applies.
+    /// this node, or the node fails to catch up with its cluster, the default applies.
+    ///
+    /// The closure runs on this node even if it is read-only. A replica may lag, so the closure may read stale data.
     ///
     /// By default, the home is the first node, in order of name, that holds the lock and is not read-only.
     pub fn home(mut self, name: impl Into<String>) -> Self {

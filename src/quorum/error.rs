@@ -66,6 +66,24 @@ pub enum QuorumError {
         nodes: Vec<NodeReport>,
     },
 
+    /// No node could be the [home](crate::docs::quorum#the-home), because the nodes that granted the lock were
+    /// read-only or had not caught up with their cluster. The closure has not run. A guard still holds its lock, and
+    /// otherwise no lock is held.
+    #[error(
+        "named lock `{name}` found no writable and up-to-date node for its closure within {waited:.3?}{}: the closure \
+         has not run; try again later, or name a replica with `home` if stale data will do",
+        format_reports(.nodes)
+    )]
+    #[non_exhaustive]
+    NoHome {
+        /// The lock.
+        name: LockName,
+        /// How long the call waited.
+        waited: Duration,
+        /// The last known state of each node.
+        nodes: Vec<NodeReport>,
+    },
+
     /// The closure has run, but afterwards too few nodes confirmed that they had held the lock the whole time. Another
     /// section may have run at the same time. An unreachable node may keep the lock until the [idle
     /// limit](crate::NamedLock::idle_limit) has passed.
@@ -120,7 +138,7 @@ impl QuorumError {
     #[must_use]
     pub fn is_transient(&self) -> bool {
         match self {
-            Self::Timeout { .. } | Self::NoMajority { .. } => true,
+            Self::Timeout { .. } | Self::NoMajority { .. } | Self::NoHome { .. } => true,
             Self::Lock(error) => error.is_transient(),
             _ => false,
         }
@@ -157,6 +175,11 @@ pub enum NodeState {
     Held,
     /// The lock was not requested on this node.
     NotAsked,
+    /// The node granted the lock, but can't be the home, because it is read-only.
+    ReadOnly,
+    /// The node granted the lock, but can't be the home, because it may not have applied its cluster's latest commits.
+    /// The string gives the reason.
+    Behind(String),
 }
 
 impl fmt::Display for NodeReport {
@@ -171,6 +194,8 @@ impl fmt::Display for NodeReport {
             NodeState::Silent => write!(f, "did not respond in time"),
             NodeState::Held => write!(f, "held"),
             NodeState::NotAsked => write!(f, "not asked"),
+            NodeState::ReadOnly => write!(f, "is read-only"),
+            NodeState::Behind(reason) => write!(f, "has not caught up with its cluster ({reason})"),
         }
     }
 }

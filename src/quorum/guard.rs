@@ -7,7 +7,11 @@ use log::warn;
 use scopeguard::ScopeGuard;
 
 use super::{
-    admission::Admission, attempt::Attempt, error::QuorumError, member_tracker::MemberTracker, message::NodeGuard,
+    admission::Admission,
+    attempt::{Attempt, Lent},
+    error::QuorumError,
+    member_tracker::MemberTracker,
+    message::NodeGuard,
 };
 use crate::{driver::connection::AnyConnection, name::LockName, section::log_line::TARGET};
 
@@ -50,22 +54,15 @@ where
     /// Runs `work` on the connection to the [home node](super::Quorum#the-connection). The session of that connection
     /// is one of the sessions that hold the lock.
     ///
-    /// If another server was promoted since the last call, the home may be a different node than before. The quorum
-    /// remembers for a second which nodes are writable. On a primary with replicas, begin each `work` with a
-    /// [locking read](crate::docs::quorum#a-read-only-home).
+    /// Each call chooses the home anew, so the guard follows a promotion. That takes a round trip, unless you have
+    /// named the home. On a cluster, a new home first has to catch up, for which each call waits up to the lock's
+    /// timeout.
     ///
     /// **A transaction must begin and end within one call**, because the home can change between two calls, for example
     /// if its session is killed. The later statements would then run outside the transaction, and commit without its
     /// earlier writes.
     ///
-    /// **After a read-only home has refused anything, release the guard, pause, and [acquire the lock
-    /// again](crate::docs::quorum#retrying-after-a-refusal).** The release may return `TransactionLeftOpen`, but still
-    /// frees the lock. A retry under the same guard may never reach the new primary, because a promotion does not
-    /// change the home in cases such as these:
-    ///
-    /// * A transaction is open on the home's connection.
-    /// * The home's connection is marked as broken. That happens when a read-only home refuses to issue or check a
-    ///   fencing token, or to record a job's run.
+    /// If `work` panics, a transaction that it has begun is rolled back before the next call or the release.
     ///
     /// If a query fails in `work` and you keep the guard, [clear the statement
     /// cache](crate::docs::transactions#after-a-failed-statement) before `work` returns. Otherwise that query can hang
@@ -79,6 +76,10 @@ where
     ///
     /// Returns [`QuorumError::Lost`] without running `work` if the lock is lost. In that case, code that ran earlier
     /// under this guard may have overlapped with another holder.
+    ///
+    /// Returns [`QuorumError::NoHome`] without running `work` if the guard holds no writable node, or if none has
+    /// caught up in time. The guard keeps its lock, so you can call this method again later. If the error lasts,
+    /// release the guard, because another client may be able to reach the primary.
     pub fn with_conn<T>(&mut self, work: impl FnOnce(&mut PooledConnection<M>) -> T) -> Result<T, QuorumError> {
         self.with_home(|_, conn| work(conn))
     }
@@ -98,28 +99,29 @@ where
     ///
     /// Fails in the same way as [`with_conn`](Self::with_conn).
     pub fn with_home<T>(&mut self, work: impl FnOnce(&str, &mut PooledConnection<M>) -> T) -> Result<T, QuorumError> {
-        self.lend_to(|home, guard| work(home, guard)).ok_or_else(|| self.attempt.lost())
+        let lent = self.attempt.lend_to_guard()?;
+        Ok(self.lend_to(lent, |home, guard| work(home, guard)))
     }
 
     /// Runs `work` with the home node's name and connection. Afterwards, the node's worker gets the connection back,
-    /// even if `work` panics. Returns `None` without running `work` if the lock is lost.
-    fn lend_to<T>(&mut self, work: impl FnOnce(&str, &mut NodeGuard<M>) -> T) -> Option<T> {
-        let Some((node, guard)) = self.attempt.lend() else {
-            self.attempt.update_member_states();
-            return None;
-        };
-        let (home, attempt) = (self.attempt.node_name(node), &mut self.attempt);
+    /// even if `work` panics.
+    fn lend_to<T>(&mut self, lent: Lent<M>, work: impl FnOnce(&str, &mut NodeGuard<M>) -> T) -> T {
+        let (home, attempt) = (self.attempt.node_name(lent.0), &mut self.attempt);
         // Use a scope guard to detect a panic in `work`. `thread::panicking` would not do, because it is also true if a
         // destructor calls this method during an earlier panic.
-        let mut lent = scopeguard::guard(guard, |guard| attempt.take_back(node, guard, true));
-        let value = work(&home, &mut lent);
-        let guard = ScopeGuard::into_inner(lent);
-        self.attempt.take_back(node, guard, false);
-        Some(value)
+        let mut lent = scopeguard::guard(lent, |lent| attempt.take_back(lent, true));
+        let value = work(&home, &mut lent.1);
+        let lent = ScopeGuard::into_inner(lent);
+        self.attempt.take_back(lent, false);
+        value
     }
 
     /// Runs `work` as the entire section, and then releases the lock.
-    pub(super) fn run<T, E>(mut self, work: impl FnOnce(&mut PooledConnection<M>) -> Result<T, E>) -> Result<T, E>
+    pub(super) fn run<T, E>(
+        mut self,
+        lent: Lent<M>,
+        work: impl FnOnce(&mut PooledConnection<M>) -> Result<T, E>,
+    ) -> Result<T, E>
     where
         E: From<QuorumError>,
     {
@@ -128,13 +130,7 @@ where
             guard.active_mut().note_result(&result);
             result
         };
-        let Some(value) = self.lend_to(work) else {
-            // The lock was lost before `work` could start. Return `NoMajority`, because `Lost` would tell the caller
-            // that the closure has run.
-            let error = self.attempt.no_majority();
-            let _ = self.finish();
-            return Err(error.into());
-        };
+        let value = self.lend_to(lent, work);
         match (value, self.release()) {
             (Ok(_), Err(error)) => Err(error.into()),
             (value, Ok(())) => value,

@@ -8,8 +8,12 @@ use std::{
 use diesel::r2d2::{ManageConnection, PooledConnection};
 
 use super::{
-    admission::Admission, error::NodeState, mailboxes::Mailboxes, member_tracker::MemberTracker, protocol::Command,
-    sql::ServerInfo,
+    admission::Admission,
+    error::NodeState,
+    mailboxes::Mailboxes,
+    member_tracker::MemberTracker,
+    protocol::Command,
+    sql::{Cluster, ServerInfo},
 };
 use crate::{
     driver::connection::AnyConnection,
@@ -32,8 +36,10 @@ where
     /// Execute a command of the protocol.
     Execute(Command),
     /// Lend the node's guard, and with it the connection, so that the closure can use it. If `reads_server_info` is
-    /// set, read the server info again first.
-    Lend { reads_server_info: bool },
+    /// set, read the server info again first. Unless `keeps_transaction` is set, make a broken connection usable first.
+    Lend { reads_server_info: bool, keeps_transaction: bool },
+    /// Wait on the worker's own session until the node has applied its cluster's commits.
+    CatchUp(Cluster),
     /// Take back the guard that was lent. This is the only task that has no reply.
     TakeBack(Box<NodeGuard<M>>),
     /// Find out which session holds the lock.
@@ -60,6 +66,7 @@ where
     },
     /// The guard that [`Task::Lend`] requested, and the new server info if the task asked for it.
     Lent(Box<NodeGuard<M>>, Option<ServerInfo>),
+    CaughtUp,
     Described(NodeState),
     Failed(NodeState),
 }

@@ -67,7 +67,8 @@
 //    `Quorum::enter` pauses and starts a new attempt, until the deadline.
 // 3. If the attempt lacks a node after a long wait, it keeps its majority and reads again which nodes are writable. If
 //    none is, it reconnects to the failed nodes, and tries them without waiting. The section then begins, and the nodes
-//    that granted the lock become its members. The home's worker lends its connection to the closure.
+//    that granted the lock become its members. Once a member is fit to be the home (`attempt/home.rs`), its
+//    worker lends its connection to the closure.
 // 4. Each worker checks three times per idle limit that its session still holds the lock. A member is removed if its
 //    session has lost the lock or stays silent. A worker whose session does not hold the lock tries to acquire it,
 //    unless the closure has that worker's connection. If too few members remain at any point, the lock is lost
@@ -213,21 +214,13 @@ type Turn = line::Turn<LockName, Infallible>;
 /// that is the primary. Use [`home`](QuorumBuilder::home) to choose a different node. Replicating the closure's writes
 /// is up to the servers.
 ///
-/// Before the quorum picks a default home, it checks again whether that node is read-only, unless the last check is
-/// less than a second old. So if another server was promoted while a section waited, the closure runs on the promoted
-/// server, provided that the section gets the lock there. If a section has waited for a second or more and none of its
-/// nodes is writable, it also reconnects to the nodes that have failed, since the primary may have restarted.
+/// The closure does not run on a read-only node, unless you have named that node as the home or the lock has
+/// [`allow_read_only`](NamedLock::allow_read_only). On Galera and Group Replication, the home first applies everything
+/// that its cluster has committed, so the closure sees the writes of the lock's previous holder. A section waits for
+/// such a home until the lock's timeout, and then returns [`NoHome`](QuorumError::NoHome).
 ///
-/// If the section can't get the lock on a writable node, the closure [runs on a read-only
-/// node](crate::docs::quorum#the-home). If the home is demoted while the closure runs, the closure's writes fail.
-/// [`QuorumGuard::with_home`] tells you which node is the home.
-///
-/// **On a primary with replicas, begin the closure with a locking read of a table.** During a switchover, a plain read
-/// can return a stale value from a lagging replica. If that replica is promoted before the closure writes, the write
-/// succeeds and overwrites a newer value. A read-only node refuses `SELECT … FOR UPDATE`, provided that `read_only`
-/// applies to your account. That also protects the reads that follow, if all writers take the lock.
-/// [The guide](crate::docs::quorum#a-read-only-home) has an example, and shows how to recognise the refusal, for which
-/// [`QuorumError::is_transient`] is `false`.
+/// If the home is demoted while the closure runs, the closure's writes fail, and you can
+/// [retry](crate::docs::quorum#retrying-after-a-refusal). [`QuorumGuard::with_home`] tells you which node is the home.
 ///
 /// Before you deploy a quorum, go through the guide's [checklist](crate::docs::quorum#checklists) for your servers.
 ///
@@ -260,7 +253,8 @@ type Turn = line::Turn<LockName, Infallible>;
 ///
 /// With three nodes, the wait for a section to begin lasts at most the lock's timeout plus ten times `answer_within`,
 /// whatever the servers do. By then, the section has either begun or returned an error. Ending the section takes at
-/// most three times `answer_within`. The closure's own statements have no time limit.
+/// most three times `answer_within`. The closure's own statements have no time limit. On a cluster, or while no node is
+/// writable, the search for a home can add twelve times `answer_within` to the wait.
 ///
 /// # What `Ok` means
 ///
@@ -356,8 +350,8 @@ where
         E: From<QuorumError>,
         F: FnOnce(&mut PooledConnection<M>) -> Result<T, E>,
     {
-        let guard = self.enter(lock).map_err(|error| error.into_error(lock))?;
-        guard.run(work)
+        let (guard, lent) = self.enter(lock, Attempt::lend_to_section).map_err(|error| error.into_error(lock))?;
+        guard.run(lent, work)
     }
 
     /// Runs `work` if the lock is free. If another thread or session holds the lock, returns `Ok(None)` without waiting
@@ -374,8 +368,8 @@ where
         F: FnOnce(&mut PooledConnection<M>) -> Result<T, E>,
     {
         let lock = lock.clone().no_wait();
-        match self.enter(&lock) {
-            Ok(guard) => guard.run(work).map(Some),
+        match self.enter(&lock, Attempt::lend_to_section) {
+            Ok((guard, lent)) => guard.run(lent, work).map(Some),
             Err(NotEntered::TimedOut { .. }) => Ok(None),
             Err(error) => Err(error.into_error(&lock).into()),
         }
@@ -392,13 +386,19 @@ where
     /// May return any [`QuorumError`] for which [`work_ran`](QuorumError::work_ran) is `false`. The lock is not held
     /// after an error.
     pub fn acquire(&self, lock: &NamedLock) -> Result<QuorumGuard<M>, QuorumError> {
-        let guard = self.enter(lock).map_err(|error| error.into_error(lock))?;
+        let (guard, ()) = self.enter(lock, |_| Ok(())).map_err(|error| error.into_error(lock))?;
         guard.detach_turn();
         Ok(guard)
     }
 
     /// Validates the lock, waits for admission, and then makes attempts until one succeeds or the deadline passes.
-    fn enter(&self, lock: &NamedLock) -> Result<QuorumGuard<M>, NotEntered<M>> {
+    ///
+    /// `prepare` is the last step of an attempt that has acquired the lock. If it fails, it must release the lock.
+    fn enter<T>(
+        &self,
+        lock: &NamedLock,
+        prepare: fn(&mut Attempt<M>) -> Result<T, NotAcquired>,
+    ) -> Result<(QuorumGuard<M>, T), NotEntered<M>> {
         let quorum = &self.0;
         let [name] = lock.names() else { return Err(InvalidQuorum::UnsupportedLock(lock.names()[0].clone()).into()) };
         if lock.slots().is_some() || lock.reentrant {
@@ -421,9 +421,11 @@ where
             // If the home's pool stays full, its connections may all be hanging on a dead server. So wait for the home
             // only until the deadline or the idle limit, and then continue with the other nodes.
             let waits_for_home = !deadline.has_passed() && admitted.elapsed().as_secs() < idle_limit.seconds();
-            match attempt.acquire(waits_for_home) {
-                Ok(()) => return Ok(QuorumGuard::new(attempt, admission)),
-                Err(NotAcquired::TimedOut) => {
+            match attempt.acquire(waits_for_home).and_then(|()| prepare(&mut attempt)) {
+                Ok(prepared) => return Ok((QuorumGuard::new(attempt, admission), prepared)),
+                Err(NotAcquired::HomeIsBusy | NotAcquired::NoHome(_)) if !deadline.has_passed() => {}
+                Err(NotAcquired::NoHome(error) | NotAcquired::Lost(error)) => return Err(error.into()),
+                Err(NotAcquired::TimedOut | NotAcquired::HomeIsBusy) => {
                     return Err(NotEntered::TimedOut { attempt: Some(Box::new(attempt)), deadline });
                 }
                 Err(NotAcquired::SameServer([first, second])) => {

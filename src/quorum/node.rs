@@ -7,7 +7,7 @@ use std::{
     sync::{
         Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak,
         atomic::{AtomicBool, Ordering},
-        mpsc::{self, RecvTimeoutError},
+        mpsc::{self, RecvTimeoutError, TryRecvError},
     },
     thread,
     time::{Duration, Instant},
@@ -21,7 +21,7 @@ use log::warn;
 
 use super::{
     error::{NodeReport, NodeState},
-    sql::{ReadServerInfo, ServerId, ServerInfo},
+    sql::{self, Cluster, HasGroupName, ReadServerInfo, ServerId, ServerInfo},
 };
 use crate::{
     driver::{
@@ -40,6 +40,13 @@ const MAX_DETACHED_WORKERS: usize = 32;
 /// A probe's time limit, as a multiple of `answer_within`. If a probe gets no response within that time, another probe
 /// may start on a different connection.
 const PROBE_TIMEOUT_FACTOR: u32 = 3;
+/// How long to remember whether the server is set up for Group Replication, which can change without a restart.
+const GROUP_NAME_TTL: Duration = Duration::from_secs(1);
+/// How long a node counts as behind after it has failed to catch up with an error.
+const PAUSE_AFTER_FAILED_CATCH_UP: Duration = Duration::from_secs(1);
+/// How long a node counts as behind while an abandoned wait has not ended. The wait may never end, for example if a
+/// firewall or NAT has dropped its connection.
+const PAUSE_AFTER_HUNG_CATCH_UP: Duration = Duration::from_secs(30);
 
 /// Returns the state that is reported for a node whose pool had no free connection.
 pub(super) fn pool_is_full() -> NodeState {
@@ -52,8 +59,8 @@ pub(super) struct Node<M: ManageConnection> {
     pub(super) answer_within: Duration,
     /// The identity of the server that the pool connected to first. Connections to any other server are rejected.
     server_id: OnceLock<ServerId>,
-    /// Whether the server lacks the `innodb_read_only` variable. If so, `server_info` must use its slower query.
-    lacks_innodb: AtomicBool,
+    /// Whether the server lacks a variable that the fast form of [`ReadServerInfo`] reads.
+    lacks_variable: AtomicBool,
     health: Mutex<Health>,
 }
 
@@ -71,6 +78,10 @@ struct Health {
     /// value is `None` once that probe has exited. Each probe compares this value with its own `started_at` to find
     /// out whether a newer probe has replaced it.
     probe_started_at: Option<Instant>,
+    /// The latest response to [`HasGroupName`], and its time.
+    has_group_name: Option<(bool, Instant)>,
+    /// Why the server has last failed to catch up with its cluster, and when a section may try again.
+    behind: Option<(String, Instant)>,
 }
 
 impl<M> Node<M>
@@ -84,7 +95,7 @@ where
             pool,
             answer_within,
             server_id: OnceLock::new(),
-            lacks_innodb: false.into(),
+            lacks_variable: false.into(),
             health: Mutex::default(),
         }
     }
@@ -107,18 +118,78 @@ where
         }
     }
 
-    /// Reads the server's identity, read-only state and timeouts.
-    ///
-    /// Every section runs this query, so try the fast form first, which requires InnoDB. The slower form works on any
-    /// server, and is the fallback.
+    /// Reads the server's identity, read-only state, kind of cluster and timeouts.
     pub(super) fn server_info(&self, conn: &mut PooledConnection<M>) -> QueryResult<ServerInfo> {
-        if !self.lacks_innodb.load(Ordering::Relaxed) {
+        let mut info = self.read_server_info(conn)?;
+        if info.cluster == Some(Cluster::Group) && !self.has_group_name(conn)? {
+            info.cluster = None;
+        }
+        Ok(info)
+    }
+
+    /// Every section runs this query, so try the fast form first. The slower form works on any server, and is the
+    /// fallback.
+    fn read_server_info(&self, conn: &mut PooledConnection<M>) -> QueryResult<ServerInfo> {
+        if !self.lacks_variable.load(Ordering::Relaxed) {
             match ready(Blocking::query_diagnosed(conn, &ReadServerInfo::<true>)) {
                 Ok(info) => return Ok(info),
-                Err(failed) => self.lacks_innodb.store(failed.number == Some(UNKNOWN_VARIABLE), Ordering::Relaxed),
+                Err(failed) => self.lacks_variable.store(failed.number == Some(UNKNOWN_VARIABLE), Ordering::Relaxed),
             }
         }
         ready(query_with_retry::<Blocking, _, _>(conn, &ReadServerInfo::<false>))
+    }
+
+    fn has_group_name(&self, conn: &mut PooledConnection<M>) -> QueryResult<bool> {
+        if let Some((has_name, read_at)) = self.lock().has_group_name
+            && read_at.elapsed() < GROUP_NAME_TTL
+        {
+            return Ok(has_name);
+        }
+        let has_name = ready(query_with_retry::<Blocking, _, _>(conn, &HasGroupName))?;
+        self.lock().has_group_name = Some((has_name, Instant::now()));
+        Ok(has_name)
+    }
+
+    /// Waits up to `limit` until the server has applied its cluster's commits, on a spare connection and a separate
+    /// thread. Returns `None` if the pool has no spare connection, and the reason if the server has not caught up.
+    ///
+    /// After a failure, this fails at once for a while, so that sections move to another home without waiting, and
+    /// don't fill the pool with connections that hang.
+    pub(super) fn catch_up(self: &Arc<Self>, cluster: Cluster, limit: Duration) -> Option<Result<(), String>> {
+        if let Some((reason, until)) = &self.lock().behind
+            && Instant::now() < *until
+        {
+            return Some(Err(reason.clone()));
+        }
+        if self.is_pool_exhausted() {
+            return None;
+        }
+        let ((sender, receiver), node) = (mpsc::channel(), self.clone());
+        let spawned = thread::Builder::new().name("named-lock-link".into()).spawn(move || {
+            let result = match node.pool.get_timeout(node.answer_within / 2) {
+                Ok(mut conn) => sql::catch_up(&mut conn, cluster).map_err(|error| {
+                    kill_silently(&mut conn);
+                    error.to_string()
+                }),
+                Err(_) => return,
+            };
+            let mut health = node.lock();
+            health.behind = result.clone().err().map(|reason| (reason, Instant::now() + PAUSE_AFTER_FAILED_CATCH_UP));
+            let _ = sender.send(result);
+        });
+        spawned.ok()?;
+        let result = receiver.recv_timeout(limit);
+        // The thread sends while it holds this lock, so it either has sent its result, or will overwrite `behind`.
+        let mut health = self.lock();
+        match result.or_else(|_| receiver.try_recv()) {
+            Ok(result) => Some(result),
+            Err(TryRecvError::Disconnected) => None,
+            Err(TryRecvError::Empty) => {
+                let reason = "no response in time".to_owned();
+                health.behind = Some((reason.clone(), Instant::now() + PAUSE_AFTER_HUNG_CATCH_UP));
+                Some(Err(reason))
+            }
+        }
     }
 
     /// Detects that the pool now connects to a different server. The first call stores `server_id`. If a later call

@@ -4,9 +4,10 @@ use std::time::{Duration, Instant};
 
 use super::{error::NodeState, sql::ServerInfo};
 
-/// How long a cached [`ServerInfo`] counts as fresh. During that time, it can be used to choose the home node without
-/// another query.
-const SERVER_INFO_TTL: Duration = Duration::from_secs(1);
+/// How long a cached [`ServerInfo`] counts as fresh. During that time, a section can choose its home without another
+/// query. The time is enough to acquire a free lock on a local network, but is too short for a switchover and another
+/// client's section on the new primary.
+const SERVER_INFO_TTL: Duration = Duration::from_millis(10);
 
 /// One node's cached server info and its latest state, within one `Attempt`.
 pub(super) struct NodeRecord {

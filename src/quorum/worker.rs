@@ -14,7 +14,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use diesel::r2d2::{ManageConnection, PooledConnection};
+use diesel::{
+    r2d2::{ManageConnection, PooledConnection},
+    result::QueryResult,
+};
 use log::warn;
 
 use super::{
@@ -23,12 +26,14 @@ use super::{
     message::{NodeGuard, Reply, Shared, Task},
     node::{Node, pool_is_full},
     protocol::Command,
+    sql::{self, Cluster},
 };
 use crate::{
     driver::{
         blocking::{Blocking, ready},
         connection::AnyConnection,
         status,
+        transaction::roll_back,
     },
     error::{NamedLockError, guard::GuardError},
     lock::blocking::section::kill_silently,
@@ -70,6 +75,9 @@ where
     original_timeouts: Option<Timeouts>,
     /// The time between two periodic checks of the session.
     check_interval: Duration,
+    /// Whether [`repair`](Self::repair) has removed the connection's mark as broken. The connection must still not
+    /// return to its pool.
+    was_broken: bool,
 }
 
 /// The state of a worker's connection and of its lock.
@@ -107,6 +115,7 @@ where
             incarnation: None,
             original_timeouts: None,
             check_interval,
+            was_broken: false,
         }
     }
 
@@ -121,7 +130,8 @@ where
                 // The `Attempt` has already stopped waiting for this task, so exit without executing it.
                 _ if self.shared.mailboxes.is_detached(self.id.mailbox) => return,
                 Task::Execute(command) => self.execute(command),
-                Task::Lend { reads_server_info } => self.lend(reads_server_info),
+                Task::Lend { reads_server_info, keeps_transaction } => self.lend(reads_server_info, keeps_transaction),
+                Task::CatchUp(cluster) => self.catch_up(cluster),
                 Task::Describe => Reply::Described(self.describe()),
             };
             match self.shared.mailboxes.deliver(self.id.mailbox, reply) {
@@ -402,12 +412,13 @@ where
         Reply::Released { left_open }
     }
 
-    fn lend(&mut self, reads_server_info: bool) -> Reply<M> {
+    fn lend(&mut self, reads_server_info: bool, keeps_transaction: bool) -> Reply<M> {
         let ConnectionState::Locked(mut guard) = std::mem::replace(&mut self.state, ConnectionState::NoConnection)
         else {
             return failed("its session was lost");
         };
-        match reads_server_info.then(|| self.node.server_info(&mut guard)).transpose() {
+        let repaired = if keeps_transaction { Ok(()) } else { self.repair(&mut guard) };
+        match repaired.and_then(|()| reads_server_info.then(|| self.node.server_info(&mut guard)).transpose()) {
             Ok(server_info) => {
                 // Make the guard responsible for restoring the timeouts. Then, even if the guard never comes back to
                 // this worker, the pool's next user does not get a connection with short timeouts.
@@ -420,6 +431,29 @@ where
             }
             Err(error) => {
                 self.state = ConnectionState::Locked(guard);
+                self.release_and_check_in();
+                failed(error)
+            }
+        }
+    }
+
+    /// If the connection is marked as broken, rolls back and removes the mark. A closure's panic leaves that mark, and
+    /// so does a token that a read-only server has refused. Replacing the connection would give up the node's lock.
+    fn repair(&mut self, conn: &mut PooledConnection<M>) -> QueryResult<()> {
+        if status::depth(conn).is_err() {
+            self.was_broken = true;
+            ready(roll_back::<Blocking, _>(conn))?;
+            status::set_no_transaction(conn);
+        }
+        Ok(())
+    }
+
+    fn catch_up(&mut self, cluster: Cluster) -> Reply<M> {
+        let ConnectionState::Locked(guard) = &mut self.state else { return failed("its session was lost") };
+        match sql::catch_up(&mut ***guard, cluster) {
+            Ok(()) => Reply::CaughtUp,
+            Err(error) => {
+                status::mark_broken(&mut ***guard);
                 self.release_and_check_in();
                 failed(error)
             }
@@ -470,14 +504,14 @@ where
 
     /// Kills the session. Marking the connection as broken would not be enough, because the pool may ignore that.
     fn discard(&mut self, mut conn: PooledConnection<M>) {
-        self.original_timeouts = None;
+        (self.original_timeouts, self.was_broken) = (None, false);
         kill_silently(&mut conn);
     }
 
     /// Restores the connection's original timeouts, and puts the connection back into its pool. If the connection is
     /// marked as broken, its session is killed instead.
     fn check_in(&mut self, mut conn: PooledConnection<M>) {
-        if status::depth(&mut conn).is_err() {
+        if self.was_broken || status::depth(&mut conn).is_err() {
             self.discard(conn);
         } else if let Some(before) = self.original_timeouts.take() {
             ready(restore_timeouts::<Blocking, _>(&mut conn, before));

@@ -15,7 +15,7 @@ use testkit::{
 use crate::fixture::*;
 
 /// If acquiring the lock takes this long, the quorum reads the home's settings again, which adds a round trip.
-const SERVER_INFO_TTL: Duration = Duration::from_secs(1);
+const SERVER_INFO_TTL: Duration = Duration::from_millis(10);
 
 /// The first round trip is the pool's connection test. The other five read the server's identity, set the idle limit,
 /// acquire the lock, release the lock, and restore the timeouts.

@@ -129,8 +129,8 @@ pub fn assert_free(servers: &[Server; 3], name: &str) {
     }
 }
 
-/// A quorum caches for one second whether a server is read-only, so this waits slightly longer. After the same
-/// time, a wait for the lock counts as long.
+/// Waits until a section that is waiting for its lock no longer relies on what it has read about the servers. After a
+/// second, its wait counts as long.
 pub fn wait_until_server_info_expires() {
     let start = Instant::now();
     wait_until("a second to pass", || start.elapsed() > Duration::from_millis(1100));
@@ -180,6 +180,13 @@ pub fn node_state<'a>(error: &'a QuorumError, node: &str) -> &'a NodeState {
         other => panic!("{other}"),
     };
     &nodes.iter().find(|report| report.node == node).expect("the node").state
+}
+
+/// Asserts that the closure has not run because no node could be its home, and that the error says `why`.
+#[track_caller]
+pub fn assert_no_home(error: &QuorumError, why: &str) {
+    assert!(error.is_transient() && !error.work_ran() && !error.is_timeout(), "{error:?}");
+    assert!(error.to_string().contains(why), "{error}");
 }
 
 #[track_caller]

@@ -32,11 +32,10 @@ fn primary_and_two_read_only_servers() -> ([Server; 3], [Option<i64>; 3]) {
     (servers, ports)
 }
 
-/// Makes the third server the only writable one, and waits until a quorum's cached server info has expired.
+/// Makes the third server the only writable one.
 fn promote_third_server(servers: &[Server; 3]) {
     set_read_only(&servers[0], "ON");
     set_read_only(&servers[2], "OFF");
-    wait_until_server_info_expires();
 }
 
 fn port<C: LoadConnection<Backend = Db>>(conn: &mut C) -> Option<i64> {
@@ -73,6 +72,7 @@ fn a_section_that_waited_during_a_promotion_runs_on_the_promoted_server() {
         let waiting = scope.spawn(|| quorum.run(&lock(&name), |conn| Outcome::Ok(port(conn))));
         wait_until_waiting_on(&servers[0]);
         promote_third_server(&servers);
+        wait_until_server_info_expires();
         assert_eq!(release_lock(&mut first, &name), Some(1));
         assert_eq!(waiting.join().unwrap().unwrap(), ports[2]);
     });
@@ -93,11 +93,10 @@ fn a_guard_moves_its_home_to_the_promoted_server_unless_a_transaction_is_open() 
     guard.with_home(|node, conn| assert_eq!((node, port(conn)), ("c", ports[2]))).unwrap();
 
     set_read_only(&servers[2], "ON");
-    wait_until_server_info_expires();
-    assert_eq!(guard.with_conn(port).unwrap(), ports[0], "none can be written to");
+    assert_no_home(&guard.with_conn(port).unwrap_err(), "node `c` is read-only");
 
     kill_9(&servers[0]);
-    wait_until_server_info_expires();
+    set_read_only(&servers[1], "OFF");
     assert_eq!(guard.with_conn(port).unwrap(), ports[1], "the next one");
     guard.release().expect("two of three");
 }
@@ -125,7 +124,6 @@ fn a_home_that_is_lost_because_a_hook_panics_is_acquired_again() {
         conn.set_instrumentation(|_: InstrumentationEvent<'_>| panic_on_purpose());
         home
     });
-    wait_until_server_info_expires();
     assert_ne!(guard.with_conn(port).unwrap(), home.unwrap(), "the home is asked again, which calls the hook");
     wait_until("the node to count again", || guard.nodes() == NAMES);
     guard.release().expect("all three");

@@ -69,28 +69,27 @@ fn standbys_write_on_a_node_that_was_promoted_after_the_holder_lost_the_first_no
 }
 
 #[test]
-fn a_standby_runs_on_a_read_only_node_if_it_cannot_hold_a_writable_one() {
+fn a_standby_that_cannot_hold_a_writable_node_waits_until_it_can() {
     let mut cluster = Cluster::start();
     cluster.promote(2);
 
-    // Another session keeps the lock on a primary that has restarted.
-    cluster.add_standby();
-    cluster.restart(2);
-    cluster.assert_write_is_refused(&[1, 0]);
-    let tried = quorum_of(&cluster.servers).try_run(&lock(NAME), |conn| Ok::<_, QuorumError>(is_read_only(conn)));
-    assert_eq!(tried.unwrap(), Some(true));
+    // Another session keeps the lock on the primary.
+    cluster.hold();
+    cluster.release(&[1, 0]);
+    let quorum = quorum_of(&cluster.servers);
+    assert_eq!(quorum.try_run(&lock(NAME), |_| Ok::<_, QuorumError>(())).unwrap(), None);
+    let busy = quorum.run(&lock(NAME).timeout(Duration::from_millis(200)), |_| Ok::<_, QuorumError>(()));
+    assert!(busy.as_ref().is_err_and(QuorumError::is_timeout), "{busy:?}");
 
-    // All nodes are read-only.
-    cluster.add_standby();
-    cluster.restart(2);
-    set_read_only(&cluster.servers[2], "ON");
-    cluster.assert_write_is_refused(&[2, 1, 0]);
-
-    // The primary is down.
-    cluster.promote(2);
+    // The primary is down. A standby that can't use it must leave the lock to other clients between its attempts.
     cluster.add_standby();
     kill_9(&cluster.servers[2]);
-    cluster.assert_write_is_refused(&[1, 0]);
+    cluster.release(&[1, 0]);
+    quorum.acquire(&lock(NAME)).unwrap().release().unwrap();
+    assert!(!cluster.standbys[0].is_finished());
+    set_read_only(&cluster.servers[1], "OFF");
+    cluster.standbys.remove(0).join().unwrap().unwrap();
+    assert_eq!(number(&mut cluster.holder[1], "SELECT COUNT(*) AS number FROM writes"), Some(1));
 }
 
 /// The query fails on a node that the standby holds, and on one that is busy. The connections are otherwise healthy, so
@@ -117,10 +116,6 @@ fn a_standby_discards_a_connection_on_which_it_cannot_read_whether_the_node_is_w
         standby.join().unwrap().expect("the other two nodes are a majority");
         assert_free(servers(), &name);
     }
-}
-
-fn is_read_only(conn: &mut DbConnection) -> bool {
-    number(conn, "SELECT @@read_only + 0 AS number") == Some(1)
 }
 
 /// Three servers of which one is writable, with a holder of the lock and its standbys.
@@ -230,11 +225,5 @@ impl Cluster {
         let rows = number(&mut self.holder[self.primary], "SELECT COUNT(*) AS number FROM writes");
         assert_eq!(rows, Some(results.len() as i64));
         assert_free(&self.servers, NAME);
-    }
-
-    /// Releases the lock on `nodes`, and asserts that the only standby runs its closure on a read-only node.
-    fn assert_write_is_refused(&mut self, nodes: &[usize]) {
-        let error = self.hand_over(nodes).remove(0).expect_err("the home is read-only");
-        assert!(format!("{error:?}").contains("read-only"), "{error:?}");
     }
 }

@@ -44,14 +44,17 @@ fn a_quorum_lock_is_exclusive_across_galera_nodes_but_a_plain_named_lock_is_not(
 
 #[test]
 fn sections_with_the_same_home_never_overlap_and_their_writes_are_replicated() {
-    on_galera(|cluster| assert_never_overlap(&cluster.nodes, ["a", "a", "a"], "DO 0"));
+    on_galera(|cluster| assert_never_overlap(&cluster.nodes, ["a", "a", "a"]));
 }
 
-/// A Galera node may apply another node's commit slightly later, and `wsrep_sync_wait` makes a read wait for that
-/// commit. See "Monitoring a Galera Cluster" in Galera's documentation.
 #[test]
-fn sections_with_different_homes_see_earlier_writes_with_wsrep_sync_wait() {
-    on_galera(|cluster| assert_never_overlap(&cluster.nodes, NAMES, "SET SESSION wsrep_sync_wait = 1"));
+fn sections_with_different_homes_see_earlier_writes() {
+    on_galera(|cluster| assert_never_overlap(&cluster.nodes, NAMES));
+}
+
+#[test]
+fn no_closure_runs_on_a_lagging_node() {
+    on_galera(|cluster| assert_no_closure_runs_on_a_lagging_node(&cluster.nodes));
 }
 
 #[test]
@@ -64,6 +67,7 @@ fn a_lock_survives_the_crash_of_a_node_and_only_the_statements_on_that_node_fail
         // uses the guard's connection.
         let rarely_checked = lock(&unique_name("home_killed")).idle_limit(Duration::from_secs(600));
         let mut guard = on_third.acquire(&rarely_checked).unwrap();
+        guard.with_home(|home, _| assert_eq!(home, "c")).unwrap();
         let section = quorum.run(&lock(&name), |conn| {
             kill_9(&cluster.nodes[2]);
             Outcome::Ok(write(conn, &table, 1)?)
@@ -107,7 +111,7 @@ fn with_wsrep_sync_wait_and_the_guides_limits_a_section_survives_the_crash_of_an
 /// A Galera node that is cut off from the rest of its cluster still grants named locks, but rejects other work with
 /// error 1047.
 #[test]
-fn without_wsrep_sync_wait_a_partitioned_node_is_still_a_member_but_writes_fail_if_it_is_the_home() {
+fn a_partitioned_node_is_still_a_member_but_new_sections_have_another_home() {
     on_galera(|cluster| {
         let (quorum, elsewhere, name) =
             (quorum_of(&cluster.nodes), quorum_with_home(&cluster.nodes, "b"), unique_name("partitioned"));
@@ -124,7 +128,7 @@ fn without_wsrep_sync_wait_a_partitioned_node_is_still_a_member_but_writes_fail_
         assert_eq!(guard.nodes(), NAMES);
         assert_eq!(elsewhere.try_run(&lock(&name), |_| Outcome::Ok(())).unwrap(), None);
         guard.release().expect("it holds and releases");
-        elsewhere.run(&unheld_lock(), |conn| Outcome::Ok(write(conn, &table, 2)?)).expect("a home with a majority");
+        quorum.run(&unheld_lock(), |conn| Outcome::Ok(write(conn, &table, 2)?)).expect("a home with a majority");
 
         cluster.reconnect(0);
         wait_for_rows(&cluster.nodes[0], &table, 2);

@@ -2,7 +2,6 @@
 
 use diesel_named_lock::quorum::QuorumError;
 use testkit::{
-    backend::DbConnection,
     clusters::{
         group::{Mode, start_group, switch_over_to},
         kill_9,
@@ -29,16 +28,17 @@ fn a_quorum_lock_is_exclusive_across_a_group_but_a_plain_named_lock_is_not() {
 
 #[test]
 fn sections_with_the_same_home_never_overlap_and_their_writes_are_replicated() {
-    on_multi_primary(|members| assert_never_overlap(members, ["a", "a", "a"], "DO 0"));
+    on_multi_primary(|members| assert_never_overlap(members, ["a", "a", "a"]));
 }
 
-/// A group member may apply another member's commit slightly later, and the consistency level `BEFORE` makes a read
-/// wait for that commit. See "Understanding Transaction Consistency Guarantees" in the MySQL manual.
 #[test]
-fn sections_with_different_homes_see_earlier_writes_with_consistency_before() {
-    on_multi_primary(|members| {
-        assert_never_overlap(members, NAMES, "SET SESSION group_replication_consistency = 'BEFORE'")
-    });
+fn sections_with_different_homes_see_earlier_writes() {
+    on_multi_primary(|members| assert_never_overlap(members, NAMES));
+}
+
+#[test]
+fn no_closure_runs_on_a_lagging_member() {
+    on_multi_primary(|members| assert_no_closure_runs_on_a_lagging_node(members));
 }
 
 #[test]

@@ -7,8 +7,7 @@ pub fn import_next_batch(quorum: &Quorum<ConnectionManager<MysqlConnection>>) ->
     quorum.run(&NamedLock::from_static("shop:import"), |conn| {
         conn.transaction(|conn| {
             let import = imports::table.find(1);
-            // A read-only node refuses this read, instead of returning a number that may be stale.
-            let batch: i64 = import.select(imports::next_batch).for_update().first(conn)?;
+            let batch: i64 = import.select(imports::next_batch).first(conn)?;
             import_batch(conn, batch)?;
             diesel::update(import).set(imports::next_batch.eq(batch + 1)).execute(conn)?;
             Ok(())

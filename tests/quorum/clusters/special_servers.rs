@@ -4,7 +4,7 @@
 use std::error::Error;
 
 use diesel_named_lock::{
-    NamedLockError, fence,
+    fence,
     job::{JobError, SingletonJob},
     quorum::QuorumGuard,
 };
@@ -13,7 +13,7 @@ use testkit::clusters::replicas::promote;
 use super::{
     switchover::{
         client, next_batch,
-        recipe::{home_was_read_only, import_next_batch, imports},
+        recipe::{import_next_batch, imports},
         start_replicated_imports,
     },
     *,
@@ -32,29 +32,27 @@ fn a_restarted_former_primary_gets_the_writes_unless_its_configuration_has_read_
         kill_9(&servers[node]);
         servers[node].start_again_with(options).unwrap();
         wait_until_all_nodes_are_used(&running);
-        wait_until_server_info_expires();
     };
     // Imports one batch from a process that has kept running, and one from a new process.
     let import_twice = |servers: &[Server; 3]| {
-        [&running, &client(servers)].map(|quorum| import_next_batch(quorum).map_err(|error| home_was_read_only(&error)))
+        [&running, &client(servers)].map(|quorum| import_next_batch(quorum).map_err(|error| error.to_string()))
     };
     let batches = |servers: &[Server; 3]| [former, promoted].map(|node| next_batch(&servers[node]).unwrap());
 
     promote(&servers[promoted]);
     restart(&mut servers, former, &[]);
-    assert_eq!(import_twice(&servers), [Ok(()); 2]);
+    assert_eq!(import_twice(&servers), [Ok(()), Ok(())]);
     assert_eq!(batches(&servers), [2, 0], "the writes have landed on the abandoned server");
 
     restart(&mut servers, former, &["--read-only=ON"]);
-    assert_eq!(import_twice(&servers), [Ok(()); 2]);
+    assert_eq!(import_twice(&servers), [Ok(()), Ok(())]);
     assert_eq!(batches(&servers), [2, 2]);
 
     // The promoted server was configured as a replica, so it is read-only after a restart.
     restart(&mut servers, promoted, &[]);
-    assert_eq!(import_twice(&servers), [Err(true); 2]);
+    assert_no_home(&running.try_run(&unheld_lock(), |_| Outcome::Ok(())).unwrap_err(), "is read-only");
     set_read_only(&servers[promoted], "OFF");
-    wait_until_server_info_expires();
-    assert_eq!(import_twice(&servers), [Ok(()); 2]);
+    assert_eq!(import_twice(&servers), [Ok(()), Ok(())]);
     assert_eq!(batches(&servers), [2, 4]);
 }
 
@@ -107,19 +105,8 @@ impl Refused {
     }
 }
 
-/// Follows the guide's rule after a refusal: releases the lock, pauses, and acquires the lock again.
-fn acquire_again(quorum: &TestQuorum, guard: QuorumGuard<Manager>) -> QuorumGuard<Manager> {
-    let lock = lock(guard.name().as_str());
-    match guard.release() {
-        Ok(()) | Err(QuorumError::Lock(NamedLockError::TransactionLeftOpen { .. })) => {}
-        Err(error) => panic!("{error}"),
-    }
-    wait_until_server_info_expires();
-    quorum.acquire(&lock).unwrap()
-}
-
 #[test]
-fn after_any_refusal_a_new_guard_writes_once_on_the_promoted_server() {
+fn after_any_refusal_the_same_guard_writes_once_on_the_promoted_server() {
     let servers = start_replicated_imports(&[FENCES, LEDGER]);
     let [primary, promoted, _] = &servers;
     let assert_refused = |refused: Refused, attempt: Attempt| {
@@ -131,15 +118,13 @@ fn after_any_refusal_a_new_guard_writes_once_on_the_promoted_server() {
         let quorum = client(&servers);
         let mut guard = quorum.acquire(&lock(&refused.lock_name())).unwrap();
         assert_refused(refused, refused.increment(&mut guard, || set_read_only(primary, "ON")));
-        let mut guard = acquire_again(&quorum, guard);
         assert_refused(refused, refused.increment(&mut guard, || ()));
-        (refused, quorum, guard)
+        (refused, guard)
     });
 
     wait_for_rows(promoted, "named_lock_fences", 1);
     promote(promoted);
-    for (increments, (refused, quorum, guard)) in (1..).zip(clients) {
-        let mut guard = acquire_again(&quorum, guard);
+    for (increments, (refused, mut guard)) in (1..).zip(clients) {
         refused.increment(&mut guard, || ()).unwrap_or_else(|error| panic!("{refused:?}: {error}"));
         guard.release().unwrap();
         assert_eq!((next_batch(primary), next_batch(promoted)), (Some(0), Some(increments)), "{refused:?}");
@@ -165,6 +150,6 @@ fn a_job_whose_success_was_refused_returns_not_recorded_and_a_retry_repeats_its_
 
     wait_until("the work to arrive", || next_batch(promoted) == Some(1));
     promote(promoted);
-    run(&mut acquire_again(&quorum, guard), &|| ()).unwrap();
+    run(&mut guard, &|| ()).unwrap();
     assert_eq!(next_batch(promoted), Some(2));
 }

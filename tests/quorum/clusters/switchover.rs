@@ -1,18 +1,18 @@
-//! Tests the guide's recipe for a planned switchover, during which the home is a lagging replica that is then promoted.
+//! Tests planned switchovers, during which no node is writable.
 
-use std::{cell::Cell, rc::Rc};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use diesel::r2d2::Pool;
 use diesel_named_lock::{
-    NamedLockError,
     fence::{self, FenceError},
+    quorum::QuorumBuilder,
 };
 use testkit::{
     clusters::replicas::{pause_replication, primary_and_replicas, promote, resume_replication},
-    common::PATIENCE,
+    common::{PATIENCE, panic_on_purpose},
 };
 
-use self::recipe::{home_was_read_only, import_next_batch, imports};
+use self::recipe::{home_was_read_only, import_next_batch};
 use super::*;
 
 pub mod recipe {
@@ -20,26 +20,10 @@ pub mod recipe {
     use testkit::backend::DbConnection as MysqlConnection;
 
     fn import_batch(_: &mut MysqlConnection, _: i64) -> QueryResult<()> {
-        super::finish_switchover();
         Ok(())
     }
 
     include!("import_recipe.rs");
-}
-
-thread_local! {
-    /// The servers of a switchover that has begun. The recipe's work finishes that switchover, so that the promotion
-    /// falls between the recipe's read and its write.
-    static SWITCHOVER: Cell<Option<Rc<[Server; 3]>>> = const { Cell::new(None) };
-}
-
-/// Lets the first node catch up and promotes it, if a switchover has begun.
-fn finish_switchover() {
-    if let Some(servers) = SWITCHOVER.take() {
-        resume_replication(&servers[0]);
-        wait_until("the replica to catch up", || next_batch(&servers[0]) == next_batch(&servers[2]));
-        promote(&servers[0]);
-    }
 }
 
 pub fn next_batch(server: &Server) -> Option<i64> {
@@ -48,9 +32,13 @@ pub fn next_batch(server: &Server) -> Option<i64> {
 
 /// Builds a quorum with the guide's pools, and with an account that `read_only` applies to.
 pub fn client(servers: &[Server; 3]) -> TestQuorum {
+    client_builder(servers).build().unwrap()
+}
+
+fn client_builder(servers: &[Server; 3]) -> QuorumBuilder<Manager> {
     let pool =
         |url: &str| Pool::builder().min_idle(Some(0)).build_unchecked(Manager::new(url.replacen("root", "app", 1)));
-    builder_for_pools(&urls(servers).map(pool)).answer_within(PATIENCE).build().unwrap()
+    builder_for_pools(&urls(servers).map(pool)).answer_within(PATIENCE)
 }
 
 /// Starts a primary and two replicas, in that order, with the account `app` and the recipe's table. `more_setup` is SQL
@@ -69,71 +57,64 @@ pub fn start_replicated_imports(more_setup: &[&str]) -> [Server; 3] {
 }
 
 #[test]
-fn a_switchover_refuses_a_read_for_update_but_loses_an_update_after_a_plain_read() {
+fn during_a_switchover_no_closure_runs_on_a_lagging_replica_unless_that_was_asked_for() {
     let [primary, lagging, other] = start_replicated_imports(&[]);
-    let servers = Rc::new([lagging, other, primary]);
-    let [lagging, _, primary] = &*servers;
+    let servers = [lagging, other, primary];
+    let [lagging, _, primary] = &servers;
+    let (quorum, name) = (client(&servers), "shop:import");
     pause_replication(lagging);
-    import_next_batch(&client(&servers)).unwrap();
+    import_next_batch(&quorum).unwrap();
     assert_eq!((next_batch(lagging), next_batch(primary)), (Some(0), Some(1)));
 
-    set_read_only(primary, "ON");
-    SWITCHOVER.set(Some(servers.clone()));
-    let quorum = client(&servers);
-    let assert_refused = |quorum: &TestQuorum| {
-        let error = import_next_batch(quorum).expect_err("the stale number must not be written back");
-        assert!(home_was_read_only(&error) && !error.is_transient(), "{error:?}");
-    };
-    assert_refused(&quorum);
-    // A retry repeats the failed query on the same pooled connection.
-    assert_refused(&quorum);
-    let read_of_no_rows = |quorum: &TestQuorum| {
-        quorum.run(&lock("shop:import"), |conn| {
-            Outcome::Ok(imports::table.select(imports::id).limit(0).for_update().load::<i32>(conn)?)
-        })
-    };
-    assert!(home_was_read_only(&read_of_no_rows(&quorum).unwrap_err()));
-    if !lagging.product().is_mariadb() {
-        connect_to(lagging).batch_execute("SET GLOBAL super_read_only = ON").unwrap();
-        assert_refused(&patient_quorum_of(&servers));
-    }
-
-    let with_plain_read = quorum.run(&lock("shop:import"), |conn| {
-        conn.batch_execute("DO (SELECT next_batch FROM imports LOCK IN SHARE MODE)").expect("a replica allows it");
-        // With `innodb_snapshot_isolation`, which is on by default in MariaDB 11.8, the stale write fails instead.
-        conn.batch_execute("SET /*M!100618 innodb_snapshot_isolation = 0, */ autocommit = 1")?;
-        conn.transaction(|conn| {
-            let batch: i64 = imports::table.select(imports::next_batch).first(conn)?;
-            finish_switchover();
-            Outcome::Ok(diesel::update(imports::table).set(imports::next_batch.eq(batch + 1)).execute(conn)?)
-        })
+    let demoted = quorum.run(&unheld_lock(), |conn| {
+        set_read_only(primary, "ON");
+        Outcome::Ok(conn.batch_execute("DELETE FROM imports")?)
     });
-    with_plain_read.unwrap();
-    assert_eq!(next_batch(lagging), Some(1), "two sections returned `Ok`, but one increment is lost");
+    assert!(home_was_read_only(&demoted.unwrap_err()));
 
-    import_next_batch(&quorum).unwrap();
-    assert_eq!(next_batch(lagging), Some(2));
-    assert!(read_of_no_rows(&quorum).unwrap().is_empty());
+    let read = |conn: &mut Conn| Outcome::Ok(number(conn, "SELECT next_batch AS number FROM imports"));
+    let mut guard = quorum.acquire(&unheld_lock()).expect("a guard alone needs no home");
+    for refused in [
+        quorum.run(&unheld_lock().timeout(Duration::from_millis(200)), read).unwrap_err(),
+        quorum.try_run(&unheld_lock(), read).unwrap_err(),
+        guard.with_conn(read).unwrap_err(),
+    ] {
+        assert_no_home(&refused, "is read-only");
+    }
+    let on_replica = client_builder(&servers).home("a").build().unwrap();
+    assert_eq!(on_replica.run(&unheld_lock(), read).unwrap(), Some(0));
+    assert_eq!(quorum.run(&unheld_lock().allow_read_only(), read).unwrap(), Some(0));
 
-    connect_to(lagging).batch_execute("DROP TABLE test.imports").unwrap();
-    assert!(!home_was_read_only(&import_next_batch(&quorum).unwrap_err()));
+    assert_free(&servers, name);
+    thread::scope(|scope| {
+        let waiting = scope.spawn(|| quorum.run(&lock(name), |conn| add_one(conn, "imports", "next_batch")));
+        wait_until("the section to hold the lock", || holders(&servers, name).iter().all(Option::is_some));
+        resume_replication(lagging);
+        wait_until("the replica to catch up", || next_batch(lagging) == Some(1));
+        promote(lagging);
+        waiting.join().unwrap().unwrap();
+    });
+    assert_eq!(guard.with_conn(read).unwrap().unwrap(), Some(2));
+    guard.release().unwrap();
 }
 
+/// The home moves from `a` to `b` and back, so the guard has to use a connection again that a refusal has broken.
 #[test]
-fn after_a_read_only_home_has_refused_a_token_or_its_check_a_new_guard_works_on_the_promoted_server() {
+fn a_guard_follows_the_primary_after_a_refused_token_or_check_and_rolls_back_after_a_panic() {
     let (servers, name) = (start_three_servers(), "shop:import");
     for server in &servers {
-        let setup = format!("CREATE USER app; GRANT ALL ON test.* TO app; {FENCES}");
+        let setup = format!("CREATE USER app; GRANT ALL ON test.* TO app; CREATE TABLE written (n INT); {FENCES}");
         connect_to(server).batch_execute(&setup).unwrap();
     }
-    for (refuse_check, promoted, new_home) in [(false, 1, "b"), (true, 2, "c")] {
-        let quorum = client(&servers);
-        let mut guard = quorum.acquire(&lock(name)).unwrap();
-        let token = guard.with_conn(|conn| fence::next_token(conn, name)).unwrap().unwrap();
-        servers.iter().for_each(|server| set_read_only(server, "ON"));
-        let refused = guard.with_conn(|conn| match refuse_check {
-            true => conn.transaction(|conn| fence::check(conn, name, token)),
-            false => fence::next_token(conn, name).map(drop),
+    let mut guard = client(&servers).acquire(&lock(name)).unwrap();
+    for (refuse_check, promoted) in [(false, 1), (true, 0)] {
+        let refused = guard.with_conn(|conn| {
+            let token = fence::next_token(conn, name).unwrap();
+            servers.iter().for_each(|server| set_read_only(server, "ON"));
+            match refuse_check {
+                true => conn.transaction(|conn| fence::check(conn, name, token)),
+                false => fence::next_token(conn, name).map(drop),
+            }
         });
         match (refuse_check, refused.unwrap()) {
             (false, Err(FenceError::NoToken { source, .. })) | (true, Err(FenceError::Database(source))) => {
@@ -143,23 +124,26 @@ fn after_a_read_only_home_has_refused_a_token_or_its_check_a_new_guard_works_on_
         }
 
         set_read_only(&servers[promoted], "OFF");
-        wait_until_server_info_expires();
-        // The old guard stays on the read-only home, because the refusal has marked that connection as broken.
-        guard.with_home(|home, _| assert_ne!(home, new_home)).unwrap();
-        match (refuse_check, guard.release()) {
-            (false, Ok(())) | (true, Err(QuorumError::Lock(NamedLockError::TransactionLeftOpen { .. }))) => {}
-            other => panic!("{other:?}"),
-        }
-        assert_free(&servers, name);
-
-        let mut guard = quorum.acquire(&lock(name)).unwrap();
         let write = guard.with_home(|home, conn| {
-            assert_eq!(home, new_home);
+            assert_eq!(home, NAMES[promoted]);
             let token = fence::next_token(conn, name)?;
             conn.transaction(|conn| fence::check(conn, name, token))
         });
         write.unwrap().unwrap();
-        guard.release().unwrap();
+    }
+
+    let write_and_panic =
+        |conn: &mut Conn| -> QueryResult<()> { write(conn, "written", 1).map(|()| panic_on_purpose()) };
+    catch_unwind(AssertUnwindSafe(|| guard.with_conn(|conn| conn.transaction(write_and_panic)))).unwrap_err();
+    guard.with_conn(|conn| write(conn, "written", 2)).unwrap().unwrap();
+    let stored = number(&mut connect_to(&servers[0]), "SELECT CAST(SUM(n) AS SIGNED) AS number FROM written");
+    assert_eq!(stored, Some(2));
+
+    let sessions = holders(&servers, name);
+    guard.release().unwrap();
+    for (server, session) in servers.iter().zip(sessions).take(2) {
+        let count = format!("SELECT COUNT(*) AS number FROM {} WHERE ID = {}", process_list(), session.unwrap());
+        wait_until("the broken connection to be closed", || number(&mut connect_to(server), &count) == Some(0));
     }
 }
 

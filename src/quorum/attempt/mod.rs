@@ -1,6 +1,8 @@
 //! One attempt to acquire a lock. The attempt sends the commands of the [protocol](super::protocol) to the nodes'
 //! worker threads, and passes their replies back to the protocol.
 
+mod home;
+
 use std::{
     sync::{Arc, Weak},
     time::{Duration, Instant},
@@ -8,13 +10,14 @@ use std::{
 
 use diesel::r2d2::{ManageConnection, PooledConnection};
 
+pub(super) use self::home::Lent;
 use super::{
     QuorumInner,
     admission::Admission,
     error::{NodeReport, NodeState, QuorumError},
     mailboxes::Mailboxes,
     member_tracker::MemberTracker,
-    message::{NodeGuard, Reply, Shared, Task},
+    message::{Reply, Shared, Task},
     node::pool_is_full,
     node_record::NodeRecord,
     node_set::NodeSet,
@@ -23,11 +26,11 @@ use super::{
     workers::Workers,
 };
 use crate::{
-    driver::{connection::AnyConnection, status},
+    driver::connection::AnyConnection,
     error::NamedLockError,
     lock::NamedLock,
     name::LockName,
-    session::IdleLimit,
+    session::{ConnectionId, IdleLimit},
     time::Deadline,
 };
 
@@ -56,6 +59,11 @@ where
     is_ending: bool,
     /// The node on which the closure left a transaction open, and the error that will report that transaction.
     left_open: Option<(usize, NamedLockError)>,
+    /// Whether the latest closure left its connection marked as broken. `left_open` then keeps the guard on that node
+    /// for no good reason, because no transaction can continue on the connection.
+    is_home_broken: bool,
+    /// The node and session that were last fit to be the home. Any other session has to catch up with their commits.
+    last_home: Option<(usize, ConnectionId)>,
 }
 
 /// The reason why an attempt ended without acquiring the lock. The attempt holds no lock on any node.
@@ -70,6 +78,12 @@ pub(super) enum NotAcquired {
     Reconnect,
     /// The two nodes with these names are the same server.
     SameServer([String; 2]),
+    /// No member could be the home, and another session held the lock on a writable node.
+    HomeIsBusy,
+    /// No member could be the home. The next attempt may succeed.
+    NoHome(QuorumError),
+    /// The lock was lost before the closure could start.
+    Lost(QuorumError),
 }
 
 impl<M> Attempt<M>
@@ -96,6 +110,8 @@ where
             records,
             is_ending: false,
             left_open: None,
+            is_home_broken: false,
+            last_home: None,
         }
     }
 
@@ -159,7 +175,7 @@ where
     pub(super) fn finish(&mut self) -> Result<(), QuorumError> {
         self.is_ending = true;
         let members = self.shared.members.end_section();
-        self.update_member_states();
+        self.update_member_states(NodeSet::default());
         for node in (self.all_nodes() - members).iter() {
             // This node does not count towards the majority, but its session may still hold the lock. A detached worker
             // releases the lock before it exits.
@@ -183,76 +199,23 @@ where
     }
 
     /// Copies the current membership into `records`, so that an error can report which nodes still hold the lock and
-    /// why the other nodes lost it.
-    pub(super) fn update_member_states(&mut self) {
+    /// why the other nodes lost it. The nodes in `except` keep their states.
+    fn update_member_states(&mut self, except: NodeSet) {
         let members = self.members().current();
-        for node in members.iter() {
+        for node in (members - except).iter() {
             self.records[node].state = NodeState::Held;
         }
-        for node in (self.protocol.held() - members).iter() {
+        for node in (self.protocol.held() - members - except).iter() {
             self.records[node].state =
                 NodeState::Failed(format!("lost before the end: {}", self.members().loss_reason(node)));
         }
-    }
-
-    /// Borrows the home node's connection from its worker, and returns the node's index with the connection's guard. If
-    /// the home fails, this tries the next suitable member. Returns `None` if the lock is lost.
-    ///
-    /// Another server may have been promoted to primary since this `Attempt` connected to the nodes. So if a node's
-    /// cached server info is stale, its worker reads the info again, and the home is chosen anew. The
-    /// [`preferred_home`](Self::preferred_home) is used without this check.
-    pub(super) fn lend(&mut self) -> Option<(usize, Box<NodeGuard<M>>)> {
-        let mut fresh: NodeSet = self.all_nodes().iter().filter(|node| self.records[*node].has_fresh_info()).collect();
-        while let Some(node) = self.home(fresh) {
-            let reads_server_info = !fresh.contains(node) && self.preferred_home() != Some(node);
-            let due = Some(Instant::now() + self.quorum.answer_within);
-            self.workers.request(node, Task::Lend { reads_server_info }, due);
-            let reply = self.workers.next_reply(due).map(|(_, reply)| reply);
-            let (guard, server_info) = match reply.or_else(|| self.workers.stop_waiting_for(node)) {
-                Some(Reply::Lent(guard, server_info)) => (guard, server_info),
-                other => {
-                    let reason = match other {
-                        Some(Reply::Failed(NodeState::Failed(reason))) => reason,
-                        _ => "no response in time".to_owned(),
-                    };
-                    self.shared.members.remove_node(node, reason);
-                    // The node may recover before the section ends, so it needs a worker. Start a new one, because the
-                    // old worker may have exited. That happens if one of the application's hooks panics on the worker's
-                    // thread.
-                    self.workers.stop(node);
-                    self.workers.spawn_if_missing(node);
-                    continue;
-                }
-            };
-            fresh.insert(node);
-            self.records[node].update_server_info(server_info);
-            if self.home(fresh) == Some(node) {
-                return Some((node, guard));
-            }
-            self.take_back(node, guard, false);
-        }
-        None
-    }
-
-    /// Gives the connection from [`lend`](Self::lend) back to its worker, and records whether the closure left a
-    /// transaction open on that connection.
-    pub(super) fn take_back(&mut self, node: usize, mut guard: Box<NodeGuard<M>>, has_panicked: bool) {
-        match guard.transaction_left_open() {
-            Some(error) => self.left_open = Some((node, error)),
-            None => self.left_open = self.left_open.take().filter(|(open_on, _)| *open_on != node),
-        }
-        if has_panicked {
-            // The closure panicked, so the connection is in an unknown state and must not be reused.
-            status::mark_broken(&mut **guard);
-        }
-        self.workers.give_back(node, guard);
     }
 
     pub(super) fn name(&self) -> &LockName {
         self.shared.name()
     }
 
-    pub(super) fn lost(&self) -> QuorumError {
+    fn lost(&self) -> QuorumError {
         QuorumError::Lost { name: self.name().clone(), required: self.quorum.required_name(), nodes: self.reports() }
     }
 
@@ -285,26 +248,6 @@ where
     /// Returns the names of the nodes that count as holding the lock.
     pub(super) fn member_names(&self) -> Vec<&str> {
         self.members().current().iter().map(|node| self.quorum.nodes[node].name.as_str()).collect()
-    }
-
-    /// Chooses the home, which is the member whose connection the closure gets. Returns `None` if the lock is lost.
-    ///
-    /// The first choice is [`preferred_home`](Self::preferred_home), and the second is the first writable member. If no
-    /// member is known to be writable, this picks a member that is not in `fresh`. The cached server info of such a
-    /// member is stale, so its server may have been promoted in the meantime. The last resort is the first member.
-    fn home(&self, fresh: NodeSet) -> Option<usize> {
-        let current = self.members().current();
-        let writable = current.iter().find(|node| self.records[*node].is_writable());
-        let home = self.preferred_home().or(writable).or((current - fresh).lowest()).or(current.lowest());
-        home.filter(|_| self.quorum.rules.is_enough(current))
-    }
-
-    /// Returns the node on which the closure left a transaction open, or else the configured home. A node that is no
-    /// longer a member is skipped.
-    fn preferred_home(&self) -> Option<usize> {
-        let current = self.members().current();
-        let open = self.left_open.as_ref().map(|(node, _)| *node);
-        [open, self.quorum.home].into_iter().flatten().find(|node| current.contains(*node))
     }
 
     /// Queries each connected node for the lock's holder, and returns the reports for a `Timeout` error.
@@ -457,7 +400,7 @@ where
                 self.workers.stop(node);
                 Response::Failed
             }
-            Reply::Lent(..) | Reply::Described(_) => unreachable!("no order was to do that"),
+            Reply::Lent(..) | Reply::CaughtUp | Reply::Described(_) => unreachable!("no order was to do that"),
         };
         self.protocol.on_response(node, response)
     }
