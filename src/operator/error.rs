@@ -48,7 +48,8 @@ pub enum OperatorError {
 
     /// The lock can't be broken, because the caller's own connection holds it. No session was killed.
     #[error(
-        "named lock `{name}` is held by this connection ({connection_id}): end its section instead of breaking the lock"
+        "named lock `{}` is held by this connection ({connection_id}): end its section instead of breaking the lock",
+        .name.escaped()
     )]
     #[non_exhaustive]
     HeldHere {

@@ -164,7 +164,7 @@ impl fmt::Display for GroupedLocks {
 
 impl fmt::Display for LockFamily {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} `{}`:", self.kind, self.name)?;
+        write!(f, "{} `{}`:", self.kind, self.name.escaped())?;
         for holder in &self.holders {
             match holder.is_exclusive {
                 true => write!(f, "\n  held exclusively by {}", holder.session)?,

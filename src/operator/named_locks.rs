@@ -2,7 +2,7 @@
 
 use std::{fmt, time::Duration};
 
-use crate::{name::folded, session::SessionInfo};
+use crate::{escape::Escaped, name::folded, session::SessionInfo};
 
 /// The named locks of a server, as returned by [`named_locks`](super::named_locks()). Formatting the list with `{}`
 /// prints one line for each holder and each waiter.
@@ -44,7 +44,7 @@ impl fmt::Display for NamedLocks {
 
 impl fmt::Display for LockState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "`{}`: ", self.name)?;
+        write!(f, "`{}`: ", Escaped(&self.name))?;
         match &self.holder {
             Some(holder) => write!(f, "held by {holder}")?,
             None => write!(f, "between two holders")?,

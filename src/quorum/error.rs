@@ -32,7 +32,8 @@ pub enum QuorumError {
 
     /// The lock was not free in time. The closure has not run, and nothing is held.
     #[error(
-        "named lock `{name}` was not free on enough of its nodes within {waited:.3?}{}: try again later or wait longer",
+        "named lock `{}` was not free on enough of its nodes within {waited:.3?}{}: try again later or wait longer",
+        .name.escaped(),
         format_reports_or_queue(.nodes)
     )]
     #[non_exhaustive]
@@ -48,7 +49,8 @@ pub enum QuorumError {
 
     /// Too few nodes were usable before the deadline. The closure has not run, and no lock is held.
     #[error(
-        "named lock `{name}` needs {needed} nodes{}, and could not use them within {waited:.3?}{}: repair them, or wait longer",
+        "named lock `{}` needs {needed} nodes{}, and could not use them within {waited:.3?}{}: repair them, or wait longer",
+        .name.escaped(),
         format_required(.required),
         format_reports(.nodes)
     )]
@@ -70,8 +72,9 @@ pub enum QuorumError {
     /// read-only or had not caught up with their cluster. The closure has not run. A guard still holds its lock, and
     /// otherwise no lock is held.
     #[error(
-        "named lock `{name}` found no writable and up-to-date node for its closure within {waited:.3?}{}: the closure \
+        "named lock `{}` found no writable and up-to-date node for its closure within {waited:.3?}{}: the closure \
          has not run; try again later, or name a replica with `home` if stale data will do",
+        .name.escaped(),
         format_reports(.nodes)
     )]
     #[non_exhaustive]
@@ -90,8 +93,9 @@ pub enum QuorumError {
     ///
     /// [`QuorumGuard::with_conn`](super::QuorumGuard::with_conn) also returns this error if the lock is already lost.
     #[error(
-        "named lock `{name}` was not held to the end on enough of its nodes{}{}: the closure has run, but another session may have held the lock \
+        "named lock `{}` was not held to the end on enough of its nodes{}{}: the closure has run, but another session may have held the lock \
          meanwhile; check what it wrote before you run it again",
+        .name.escaped(),
         format_required(.required),
         format_reports(.nodes)
     )]
@@ -248,7 +252,10 @@ pub enum InvalidQuorum {
     #[error("invalid `answer_within` {0:?}: must be from 1 millisecond to 1 hour")]
     AnswerWithin(Duration),
     /// The lock has several names, or is a permit, a shared lock or a reentrant lock.
-    #[error("lock `{0}` can't be held by a quorum: use a `NamedLock` with one name, without `reentrant()`")]
+    #[error(
+        "lock `{}` can't be held by a quorum: use a `NamedLock` with one name, without `reentrant()`",
+        .0.escaped()
+    )]
     UnsupportedLock(LockName),
 }
 
@@ -274,6 +281,25 @@ impl From<QuorumError> for Diesel {
         match error {
             QuorumError::Lock(error) => error.into(),
             error => Self::QueryBuilderError(Box::new(error)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn control_characters_in_the_locks_name_are_escaped() {
+        let (name, waited) = (|| LockName::new("a\nb").unwrap(), Duration::ZERO);
+        for error in [
+            InvalidQuorum::UnsupportedLock(name()).into(),
+            QuorumError::Timeout { name: name(), waited, nodes: Vec::new() },
+            QuorumError::NoMajority { name: name(), needed: 2, required: None, waited, nodes: Vec::new() },
+            QuorumError::NoHome { name: name(), waited, nodes: Vec::new() },
+            QuorumError::Lost { name: name(), required: None, nodes: Vec::new() },
+        ] {
+            assert!(error.to_string().contains(r"lock `a\nb`"), "{error}");
         }
     }
 }

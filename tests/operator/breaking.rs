@@ -7,8 +7,8 @@ use std::{
 
 use diesel::{connection::SimpleConnection, prelude::*};
 use diesel_named_lock::{
-    NamedLockError, NamedLockExt,
-    operator::{OperatorError, break_lock, kill_holder},
+    LockName, NamedLockError, NamedLockExt,
+    operator::{OperatorError, break_lock, kill_holder, named_locks},
 };
 
 use testkit::{
@@ -127,6 +127,16 @@ fn a_session_cannot_break_its_own_lock() {
     }
     assert_eq!(holder(name.as_str()), Some(own));
     conn.transaction(|conn| diesel::sql_query("SELECT 1").execute(conn)).expect("a working connection");
+}
+
+#[test]
+fn control_characters_in_a_name_are_escaped_in_an_error_and_in_the_list() {
+    let (prefix, mut conn) = (unique_name("escaped"), operator());
+    let name = LockName::new(format!("{prefix}\nb")).unwrap();
+    get_lock(&mut conn, name.as_str(), 0);
+    for text in [break_lock(&mut conn, &name).unwrap_err().to_string(), named_locks(&mut conn).unwrap().to_string()] {
+        assert!(text.contains(&format!(r"{prefix}\nb")), "{text}");
+    }
 }
 
 #[test]
