@@ -9,7 +9,7 @@ use diesel::{
     backend::Backend,
     connection::{BoxableConnection, SimpleConnection},
     migration::{Migration, Result},
-    result::{DatabaseErrorKind::SerializationFailure, Error::DatabaseError, QueryResult},
+    result::{DatabaseErrorKind::SerializationFailure, Error as DieselError, QueryResult},
 };
 use diesel_migrations::MigrationHarness;
 use log::warn;
@@ -20,8 +20,9 @@ use super::{
     mark::{History, Mark},
     sql::{
         activity::Activity,
-        marks::{self, Transaction},
-        outline::Outline,
+        batch::has_state,
+        marks::{self, Changes, Transaction},
+        outline::{Kind, Outline},
     },
     step::Step,
     versions,
@@ -35,7 +36,7 @@ pub(super) fn read_history<DB: Backend>(harness: &mut impl MigrationHarness<DB>)
     if history.leftovers.is_empty() && history.uncommitted.is_empty() {
         return Ok(history);
     }
-    remove_leftovers(harness, &history.leftovers);
+    remove_leftovers(harness, &history.leftovers, &Changes::default());
     for mark in &history.uncommitted {
         with_connection(harness, |conn| {
             if marks::all_tables_roll_back(conn)? { marks::remove_if_uncommitted(conn, mark) } else { Ok(()) }
@@ -45,9 +46,9 @@ pub(super) fn read_history<DB: Backend>(harness: &mut impl MigrationHarness<DB>)
 }
 
 /// A failure is only logged, because this crate ignores leftovers.
-fn remove_leftovers<DB: Backend>(harness: &mut impl MigrationHarness<DB>, rows: &[String]) {
+fn remove_leftovers<DB: Backend>(harness: &mut impl MigrationHarness<DB>, rows: &[String], changes: &Changes) {
     if !rows.is_empty()
-        && let Err(error) = with_connection(harness, |conn| marks::remove(conn, rows))
+        && let Err(error) = with_connection(harness, |conn| marks::remove(conn, rows, changes))
     {
         warn!(target: TARGET, "the rows {rows:?} in `__diesel_schema_migrations` are obsolete, but can't be deleted: {error}");
     }
@@ -63,15 +64,14 @@ pub(super) struct Failure {
 pub(super) struct Attempts {
     /// The rows to delete together with the next mark, which saves a commit for each migration.
     leftovers: Vec<String>,
-    /// The database that a migration has selected with `USE`. As in Diesel, it also applies to the later migrations.
-    elsewhere: Option<String>,
+    changes: Changes,
     /// The result of [`Outline::can_read`] for the source of the migrations.
     can_read_sql: bool,
 }
 
 impl Attempts {
     pub(super) fn new(history: &History, can_read_sql: bool) -> Self {
-        Self { leftovers: history.leftovers.clone(), elsewhere: None, can_read_sql }
+        Self { leftovers: history.leftovers.clone(), changes: Changes::default(), can_read_sql }
     }
 
     /// Runs or reverts a migration, and has the harness record the result.
@@ -88,7 +88,7 @@ impl Attempts {
         let mut attempt = Attempt {
             migration,
             mark: Mark::new(step, &migration.name().version()),
-            outline: if self.can_read_sql { Outline::read(migration, step) } else { Outline::default() },
+            outline: if self.can_read_sql { Outline::read(migration, step) } else { None },
             statement: None,
             aftermath: Aftermath::Unchanged,
         };
@@ -104,14 +104,15 @@ impl Attempts {
 
     /// Removes the last mark. Call this after all attempts have succeeded.
     pub(super) fn finish<DB: Backend>(self, harness: &mut impl MigrationHarness<DB>) {
-        remove_leftovers(harness, &self.leftovers);
+        remove_leftovers(harness, &self.leftovers, &self.changes);
     }
 }
 
 struct Attempt<'m, DB> {
     migration: &'m dyn Migration<DB>,
     mark: Mark,
-    outline: Outline,
+    /// The outline of the migration's SQL, if that is known.
+    outline: Option<Outline>,
     statement: Option<u32>,
     /// What the user must be told if the attempt goes no further. Each step that changes the answer updates it first.
     aftermath: Aftermath,
@@ -125,7 +126,7 @@ impl<DB: Backend> Attempt<'_, DB> {
         // If the examination fails, as it does on a lost connection, the mark stays.
         match catch_unwind(AssertUnwindSafe(|| self.mark.step.apply(self.migration, conn))) {
             Ok(Ok(())) => {
-                call.elsewhere = marks::return_to_table(conn)?;
+                call.changes = marks::return_to_table(conn)?;
                 Ok(())
             }
             Ok(Err(error)) => {
@@ -140,12 +141,13 @@ impl<DB: Backend> Attempt<'_, DB> {
     }
 
     fn write_mark(&mut self, conn: &mut dyn SimpleConnection, call: &Attempts) -> Result<()> {
-        let transaction = match (self.migration.metadata().run_in_transaction(), self.outline.may_roll_back) {
-            (false, _) => Transaction::None,
-            (true, true) => Transaction::WithoutWitness,
-            (true, false) => Transaction::WithWitness,
-        };
-        let Err(error) = marks::begin(conn, &self.mark, &call.leftovers, transaction, call.elsewhere.as_deref()) else {
+        let transaction =
+            match (self.migration.metadata().run_in_transaction(), self.outline.is_some_and(|sql| sql.may_roll_back)) {
+                (false, _) => Transaction::None,
+                (true, true) => Transaction::WithoutWitness,
+                (true, false) => Transaction::WithWitness,
+            };
+        let Err(error) = marks::begin(conn, &self.mark, &call.leftovers, transaction, &call.changes) else {
             return Ok(());
         };
         if let Some(grant) = marks::missing_grant(conn, &self.mark) {
@@ -153,7 +155,7 @@ impl<DB: Backend> Attempt<'_, DB> {
         }
         // The mark may be committed. On a read-only server, it is not, and deleting it would fail.
         let removed = marks::roll_back(conn).and_then(|()| match marks::has_row(conn, &self.mark.row())? {
-            true => marks::remove(conn, &self.mark.rows()),
+            true => marks::remove(conn, &self.mark.rows(), &call.changes),
             false => Ok(()),
         });
         if removed.is_err() {
@@ -170,44 +172,73 @@ impl<DB: Backend> Attempt<'_, DB> {
         error: Option<&(dyn Error + Send + Sync + 'static)>,
     ) -> QueryResult<()> {
         let activity = Activity::read(conn).ok();
-        // Diesel's error type for files of SQL is private, so only the message identifies it.
+        // Diesel's error type for files of SQL is private, so only the message shows that the migration is such a file.
         let prefix = format!("Failed to run {} with: ", self.migration.name());
-        let is_one_batch = error.is_some_and(|error| error.to_string().starts_with(&prefix));
-        self.statement = activity.as_ref().filter(|_| is_one_batch).and_then(Activity::failed_in_batch);
+        if self.outline.is_none() && error.is_some_and(|error| error.to_string().starts_with(&prefix)) {
+            self.outline = Outline::read(self.migration, self.mark.step);
+        }
+        self.statement = self.outline.and(activity.as_ref()).and_then(Activity::failed_in_batch);
         let is_undone = marks::roll_back_migration(conn)?;
-        let is_in_own_transaction = self.outline.first_begins_transaction && marks::is_in_explicit_transaction(conn);
+        let is_in_own_transaction =
+            self.begins_with(Kind::BeginsTransaction) && marks::is_in_explicit_transaction(conn);
         marks::roll_back(conn)?;
-        marks::return_to_table(conn)?;
+        let changes = marks::return_to_table(conn)?;
 
-        // A batch ends at its first error. Code in Rust could also have ignored an error, and gone on.
-        let diesel_error = error.and_then(|error| error.downcast_ref());
-        let stopped_at_error = is_one_batch || matches!(diesel_error, Some(DatabaseError(SerializationFailure, _)));
         let is_unchanged = match (is_undone, activity) {
-            (Some(is_undone), _) => is_undone,
-            (None, None) => false,
+            (Some(true), _) => true,
+            (_, None) => false,
+            // Inside a transaction, only a temporary table can be created. The server warns about those too.
+            (Some(false), Some(activity)) => activity.has_created_table && marks::all_tables_roll_back(conn)?,
             (None, Some(activity)) if activity.is_empty() => true,
             (None, Some(activity)) => {
-                let is_one_statement = activity.is_one_failed_statement() && !self.outline.first_replaces_table;
+                let error = error.and_then(|error| error.downcast_ref());
                 let is_one_transaction = is_in_own_transaction && activity.begins == 1;
-                // The server itself has rolled back the whole transaction, as it does after a deadlock.
-                let is_aborted = stopped_at_error && marks::has_row(conn, &self.mark.witness_row())?;
-                (is_one_statement || is_one_transaction || is_aborted)
-                    && !activity.has_ended_transaction
-                    && (!activity.has_compound || self.outline.first_drops_one_object)
+                (is_one_transaction || self.failed_at_once(&activity) || self.was_aborted(conn, error)?)
+                    && self.has_only_atomic_statements(&activity, error)
                     && (!activity.has_writes || marks::all_tables_roll_back(conn)?)
             }
         };
         if is_unchanged {
             self.aftermath = Aftermath::UnchangedButMarked;
-            marks::remove(conn, &self.mark.rows())?;
+            marks::remove(conn, &self.mark.rows(), &changes)?;
             self.aftermath = Aftermath::Unchanged;
+        } else if marks::is_repeatable(conn)? {
+            marks::remove(conn, &self.mark.rows(), &changes)?;
+            self.aftermath = Aftermath::Repeatable;
         } else {
-            // The rollback may have restored the witness, and the next start would then remove the mark.
-            marks::remove(conn, &[self.mark.witness_row()])?;
-            if !marks::has_row(conn, &self.mark.row())? {
-                self.aftermath = Aftermath::Repeatable;
-            }
+            marks::keep(conn, &self.mark, &changes)?;
         }
         Ok(())
+    }
+
+    fn begins_with(&self, kind: Kind) -> bool {
+        self.outline.is_some_and(|sql| sql.first == kind)
+    }
+
+    /// Returns whether the migration has failed at the first statement that could have changed anything.
+    fn failed_at_once(&self, activity: &Activity) -> bool {
+        match self.outline {
+            Some(sql) => self.statement.is_some_and(|number| number <= sql.leading_sets + 1),
+            None => activity.is_one_failed_statement(),
+        }
+    }
+
+    /// Returns whether the server itself has rolled back the whole transaction, as it does after a deadlock.
+    fn was_aborted(&self, conn: &mut dyn SimpleConnection, error: Option<&DieselError>) -> QueryResult<bool> {
+        // A file ends at its first error. Code in Rust could have ignored an earlier deadlock, and gone on.
+        let has_stopped =
+            self.outline.is_some() || matches!(error, Some(DieselError::DatabaseError(SerializationFailure, _)));
+        Ok(has_stopped && marks::has_row(conn, &self.mark.witness_row())?)
+    }
+
+    /// Returns whether the migration has sent nothing that ends a transaction, or that can leave a change behind when
+    /// it fails.
+    fn has_only_atomic_statements(&self, activity: &Activity, error: Option<&DieselError>) -> bool {
+        const TABLE_EXISTS: &str = "42S01";
+        let keeps_old_table =
+            self.begins_with(Kind::CreatesTable) || error.is_some_and(|error| has_state(error, TABLE_EXISTS));
+        !activity.has_ended_transaction
+            && (!activity.has_compound || self.begins_with(Kind::DropsOneObject))
+            && (!activity.has_created_table || keeps_old_table)
     }
 }

@@ -1,6 +1,7 @@
 //! Tests that a migration which may have partly taken effect keeps its mark, and what that mark prevents.
 
 use std::{
+    fs,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::mpsc,
     time::Duration,
@@ -10,9 +11,14 @@ use diesel::{
     connection::{InstrumentationEvent, SimpleConnection},
     prelude::*,
 };
-use diesel_migrations::{CombinedMigrationSource, HarnessWithOutput, MigrationHarness};
+use diesel_migrations::{HarnessWithOutput, MigrationHarness};
 use diesel_named_lock::migration::{self, Aftermath, MIGRATIONS, MigrationError, MigrationExt};
-use testkit::{backend::DbConnection, clusters::start, common::*, interrupting::InterruptingProxy};
+use testkit::{
+    backend::DbConnection,
+    clusters::{assert_follows, connect_to, replicas, start},
+    common::*,
+    interrupting::InterruptingProxy,
+};
 
 use crate::{fixture::*, prices::*, process::Process};
 
@@ -35,6 +41,7 @@ fn a_migration_that_fails_after_committing_a_change_is_not_repeated() {
         &["BEGIN", TO_CENTS, DDL, "SET autocommit = 0", DUPLICATE_ROW],
         &[TO_CENTS, "LOCK TABLES products WRITE", DUPLICATE_ROW],
         &["ROLLBACK", TO_CENTS, DUPLICATE_ROW],
+        &["SET @a = ';'", "ALTER TABLE products DROP price, ADD price INT DEFAULT 500", "SET @b = nonsense"],
         &[TO_CENTS, DDL, "USE information_schema", "NONSENSE"],
         &[TO_CENTS, DDL, "SET sql_select_limit = 0, max_error_count = 0", "NONSENSE"],
     ] {
@@ -60,15 +67,48 @@ fn a_first_statement_that_fails_halfway_is_not_repeated() {
 
 #[test]
 fn a_first_statement_that_may_drop_a_table_although_it_fails_keeps_its_mark() {
-    let replace = "CREATE OR REPLACE TABLE products (id INT PRIMARY KEY) SELECT 1 AS id UNION ALL SELECT 1";
-    for up in ["DROP TABLE products, missing", replace] {
+    const REPLACE: &str = "CREATE OR REPLACE TABLE products (id INT PRIMARY KEY) SELECT 1 AS id UNION ALL SELECT 1";
+    let assert_marked_if_dropped = |up: &str, run: fn(&Shop) -> Result<(), MigrationError>| {
         let shop = Shop::new(&[up], &[]);
-        shop.run().unwrap_err();
-        assert_eq!(shop.database.has_table("products"), is_mysql() && !(is_mysql_5_7() && up != replace), "{up}");
-        if !shop.database.has_table("products") {
-            refusal(shop.run());
+        let aftermath = aftermath(run(&shop));
+        assert!(is_mysql() || !shop.database.has_table("products"), "{up}");
+        assert!(shop.database.has_table("products") || aftermath == Aftermath::Marked, "{up}");
+    };
+    for up in ["DROP TABLE products, missing", REPLACE, &format!("/* New. */ {REPLACE}"), &format!("/*M! {REPLACE} */")]
+    {
+        if !(is_mysql() && up.starts_with("/*M!")) {
+            assert_marked_if_dropped(up, Shop::run);
+            assert_marked_if_dropped(up, Shop::run_combined);
         }
     }
+    assert_marked_if_dropped("", |shop| shop.run_in_rust(|conn| conn.batch_execute(REPLACE)));
+}
+
+#[test]
+fn a_migration_that_empties_diesels_table_and_fails_gets_its_mark_back() {
+    let squash = "DELETE FROM __diesel_schema_migrations WHERE version <> '1'";
+    assert_failure_is_marked(&Shop::new(&[squash, TO_CENTS, ADD_KEY], &[]));
+}
+
+#[test]
+fn on_another_server_a_replica_gets_no_mark_from_migrations_that_switch_the_binary_log() {
+    let servers: [_; 2] = replicas::primary_and_replicas();
+    let folder = migrations(&[
+        ("1_off", "SET sql_log_bin = 0; CREATE TABLE local_one (id INT)", ""),
+        ("2_still_off", "CREATE TABLE local_two (id INT)", ""),
+        ("3_on", "SET sql_log_bin = 1; CREATE TABLE shared (id INT)", ""),
+        ("4_off", "SET sql_log_bin = 0", ""),
+    ]);
+    for name in ["1_off", "3_on", "4_off"] {
+        fs::write(folder.path().join(name).join("metadata.toml"), "run_in_transaction = false").unwrap();
+    }
+    let [mut primary, mut replica] = servers.each_ref().map(connect_to);
+    primary.run_pending_migrations_locked(source(&folder), AMPLE_TIME).unwrap();
+    assert_follows(&mut primary, &mut replica);
+    let rows = "SELECT CAST(SUM(IF(version = '3', 1, 100)) AS SIGNED) AS number FROM __diesel_schema_migrations";
+    assert_eq!(number(&mut replica, rows), Some(1));
+    assert!(replica.batch_execute("SELECT * FROM local_two").is_err());
+    assert_eq!(version_strings(primary.applied_migrations().unwrap()), ["4", "3", "2", "1"]);
 }
 
 #[test]
@@ -183,9 +223,7 @@ fn a_migration_in_rust_that_fails_or_panics_after_committing_a_change_is_not_rep
 #[test]
 fn a_rollback_in_a_file_of_a_combined_source_does_not_remove_the_mark() {
     let shop = Shop::new(&["ROLLBACK", TO_CENTS, DUPLICATE_ROW], &[]);
-    let mut combined = CombinedMigrationSource::default();
-    combined.add_source(source(&shop.folder));
-    shop.database.connect().run_pending_migrations_locked(combined, AMPLE_TIME).unwrap_err();
+    shop.run_combined().unwrap_err();
     shop.assert_repeat_is_refused();
 }
 

@@ -38,10 +38,14 @@ fn a_first_statement_that_fails_without_effect_needs_no_repair() {
         "CREATE TABLE products (id INT)",
         "CREATE UNIQUE INDEX sku ON products (sku)",
         "RENAME TABLE products TO old, missing TO products",
-        "-- Saved on Windows.\r\nDROP TABLE missing",
+        "--\r\n-- Saved on Windows.\r\n--\r\nDROP TABLE missing",
+        "/* Old, unused. */ DROP TABLE `miss-ing`",
+        &format!("SET SESSION lock_wait_timeout = 1; SET @note = 'a; b'; {ADD_KEY}"),
     ] {
         assert_run_needs_no_repair(&Shop::new(&[first, TO_CENTS], &[]));
         assert_run_needs_no_repair(&Shop::new(&[first, TO_CENTS], &[]).without_transaction());
+        let shop = Shop::new(&[first, TO_CENTS], &[]);
+        assert_unchanged(&shop, shop.run_combined(), &["1"]);
     }
 }
 
@@ -51,6 +55,8 @@ fn a_transaction_that_is_rolled_back_after_an_error_needs_no_repair() {
         &[TO_CENTS, DUPLICATE_ROW][..],
         &["SET foreign_key_checks = 0", TO_CENTS, "ALTER TABLE NONSENSE NONSENSE"],
         &["START TRANSACTION", TO_CENTS, DUPLICATE_ROW, "COMMIT"],
+        &["/* A fix. */ BEGIN WORK", TO_CENTS, DUPLICATE_ROW, "COMMIT"],
+        &["CREATE TEMPORARY TABLE spare SELECT id FROM products", TO_CENTS, DUPLICATE_ROW],
     ] {
         assert_run_needs_no_repair(&Shop::new(up, &[]));
     }
@@ -97,7 +103,8 @@ fn a_transaction_that_is_rolled_back_after_a_deadlock_needs_no_repair() {
 
 #[test]
 fn a_migration_in_rust_that_has_changed_nothing_needs_no_repair() {
-    let works: [Work; 4] = [
+    let works: [Work; 5] = [
+        |conn| execute(conn, &["CREATE TABLE products (id INT)"]),
         |conn| execute(conn, &[ADD_KEY]),
         |conn| conn.batch_execute(ADD_KEY),
         |conn| execute(conn, &[TO_CENTS]).and(Err(diesel::result::Error::NotFound)),
@@ -124,7 +131,7 @@ fn an_empty_or_missing_file_is_not_said_to_have_taken_effect() {
 
 #[test]
 fn a_file_that_declares_itself_safe_to_repeat_runs_again_after_a_failure() {
-    let declaration = guides_sql("DELETE FROM __diesel_schema_migrations WHERE version = @");
+    let declaration = declaration_of_safety();
     let up = [&declaration, "UPDATE products SET price = 500", ADD_KEY];
     let [myisam, latin1] = [TO_MYISAM, "ALTER TABLE __diesel_schema_migrations CONVERT TO CHARACTER SET latin1"];
     for (shop, set_up) in [(Shop::new(&up, &[]), myisam), (Shop::new(&up, &[]).without_transaction(), latin1)] {

@@ -3,7 +3,7 @@
 use std::{fmt::Debug, fs, thread};
 
 use diesel::{connection::SimpleConnection, prelude::*};
-use diesel_migrations::RustMigrationSource;
+use diesel_migrations::{CombinedMigrationSource, RustMigrationSource};
 use diesel_named_lock::migration::{Aftermath, MigrationError, MigrationExt};
 use tempfile::TempDir;
 use testkit::{backend::DbConnection, common::*, proxy::Proxy};
@@ -31,6 +31,13 @@ pub fn guides_sql(start: &str) -> String {
         .expect(start)
         .trim_end_matches([';', ' '])
         .replace("20261115090000", "2")
+}
+
+/// Returns the guide's SQL with which a file declares that it is safe to repeat.
+pub fn declaration_of_safety() -> String {
+    ["SET @diesel_named_lock_repeatable", "DELETE FROM __diesel_schema_migrations WHERE version = @"]
+        .map(guides_sql)
+        .join("; ")
 }
 
 /// Asserts that a migration has failed, and returns what it has left behind.
@@ -91,6 +98,13 @@ impl Shop {
 
     pub fn run(&self) -> Result<(), MigrationError> {
         self.database.connect().run_pending_migrations_locked(source(&self.folder), AMPLE_TIME).map(drop)
+    }
+
+    /// Runs the pending migrations through a source whose type does not reveal that it consists of files.
+    pub fn run_combined(&self) -> Result<(), MigrationError> {
+        let mut combined = CombinedMigrationSource::default();
+        combined.add_source(source(&self.folder));
+        self.database.connect().run_pending_migrations_locked(combined, AMPLE_TIME).map(drop)
     }
 
     /// Runs `work` in place of migration 2.

@@ -9,7 +9,7 @@ use testkit::common::{AMPLE_TIME, assert_free, hold_elsewhere, holder, is_mysql,
 
 use crate::{
     fixture::*,
-    prices::{guides_sql, refusal},
+    prices::{declaration_of_safety, refusal},
     process::Process,
 };
 
@@ -86,7 +86,7 @@ fn another_process_finishes_a_killed_migration_that_declares_itself_safe_to_repe
     let database = database();
     let gate = format!("{}_gate", database.name);
     let gate_holder = hold_elsewhere(&gate);
-    let declaration = guides_sql("DELETE FROM __diesel_schema_migrations WHERE version = @");
+    let declaration = declaration_of_safety();
     let first = format!("{declaration}; CREATE TABLE IF NOT EXISTS half (id INT)");
     let migrations = with_gate(&gate, &first, "CREATE TABLE IF NOT EXISTS two (id INT)");
     let mut processes = start_all(&database, &migrations);

@@ -11,9 +11,10 @@ use diesel::{
 use super::batch::read;
 
 /// The groups of counters that are summed, each with the name of its variable. The order is that of [`Activity::read`].
-const GROUPS: [(&str, &str); 6] = [
+const GROUPS: [(&str, &str); 7] = [
     ("prepared", "'Com_stmt_prepare'"),
     ("executed", "'Com_stmt_execute'"),
+    ("creates", "'Com_create_table', 'Com_create_temporary_table'"),
     ("begins", "'Com_begin'"),
     ("ends", "'Com_commit', 'Com_rollback', 'Com_xa_start'"),
     (
@@ -40,6 +41,8 @@ pub(crate) struct Activity {
     has_failed: bool,
     prepared: u32,
     executed: u32,
+    /// Whether the session has tried to create a table, even a temporary one.
+    pub(crate) has_created_table: bool,
     /// How often the session has begun a transaction with `BEGIN` or `START TRANSACTION`.
     pub(crate) begins: u32,
     /// Whether the session has sent `COMMIT` or `ROLLBACK`, or has used XA.
@@ -66,7 +69,8 @@ impl Activity {
             read(conn, &format!("CONCAT_WS(' ', {questions}, {per_batch}, @diesel_named_lock_errors, {groups})"))?;
         // A value is negative or missing if the migration has reset the counters or the variables.
         let values: Result<Vec<u32>, _> = values.split(' ').map(str::parse).collect();
-        let Ok(&[questions, per_batch, errors, prepared, executed, begins, ends, writes, compound]) = values.as_deref()
+        let Ok(&[questions, per_batch, errors, prepared, executed, creates, begins, ends, writes, compound]) =
+            values.as_deref()
         else {
             return Err(Error::NotFound);
         };
@@ -76,6 +80,7 @@ impl Activity {
             has_failed: errors > 0,
             prepared,
             executed,
+            has_created_table: creates > 0,
             begins,
             has_ended_transaction: ends > 0,
             has_writes: writes > 0,

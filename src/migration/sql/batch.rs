@@ -54,7 +54,7 @@ pub(super) fn read(conn: &mut dyn SimpleConnection, expression: &str) -> QueryRe
     }
 }
 
-pub(super) fn has_state(error: &Error, state: &str) -> bool {
+pub(crate) fn has_state(error: &Error, state: &str) -> bool {
     matches!(error, Error::DatabaseError(_, info) if info.sqlstate().is_some_and(|own| own.as_str() == state))
 }
 

@@ -25,60 +25,96 @@ pub(crate) enum Transaction {
     WithWitness,
 }
 
+/// The changes that migrations have made to the session, and that must not apply to the rows of a mark. As in Diesel,
+/// they do apply to the later migrations of the same call.
+#[derive(Default)]
+pub(crate) struct Changes {
+    /// The database that a migration has selected with `USE`.
+    database: Option<String>,
+    /// Whether a migration has switched `sql_log_bin`. If only a mark's insertion reached the replicas, they would keep
+    /// that mark. If only its deletion did, their replication would stop.
+    has_switched_log: bool,
+}
+
+const RESTORE_LOG: &str = "SET sql_log_bin = @diesel_named_lock_log";
+const SWITCH_LOG: &str = "SET sql_log_bin = (@diesel_named_lock_log = 0)";
+
 /// Deletes the rows in `leftovers`, commits the mark, and prepares the session for the migration. If `transaction` asks
 /// for one, a new transaction is open afterwards, in place of the empty one that the harness has begun.
-///
-/// The migration is to run in the database `elsewhere`, if that is given.
 pub(crate) fn begin(
     conn: &mut dyn SimpleConnection,
     mark: &Mark,
     leftovers: &[String],
     transaction: Transaction,
-    elsewhere: Option<&str>,
+    changes: &Changes,
 ) -> QueryResult<()> {
-    let (row, witness) = (mark.row(), mark.witness_row());
+    if changes.has_switched_log {
+        // The variable can't be set inside a transaction, so this migration gets no witness.
+        send(conn, &[COMMIT.into(), RESTORE_LOG.into()])?;
+        write(conn, mark, leftovers, Transaction::None)?;
+        let begin = if transaction == Transaction::None { &[][..] } else { &open_transaction() };
+        send(conn, &[&[COMMIT.into(), SWITCH_LOG.into()], begin, &start_counting()].concat())?;
+    } else {
+        write(conn, mark, leftovers, transaction)?;
+    }
+    let Some(database) = &changes.database else { return Ok(()) };
+    send(conn, &[&[format!("USE {}", quote(database))][..], &start_counting()].concat())
+}
+
+fn write(
+    conn: &mut dyn SimpleConnection,
+    mark: &Mark,
+    leftovers: &[String],
+    transaction: Transaction,
+) -> QueryResult<()> {
     // Deleting the new rows first makes these statements safe to repeat. It also fails before any change if the account
     // could not remove the mark later.
     let clear = delete(&[leftovers, &mark.rows()].concat());
-    let insert = format!("INSERT INTO {TABLE} (version) VALUES ('{row}')");
-    let [chain, savepoint] = ["COMMIT AND CHAIN NO RELEASE".into(), format!("SAVEPOINT {SAVEPOINT}")];
+    let [chain, savepoint] = open_transaction();
     let mut statements = match transaction {
-        Transaction::None => vec![clear, insert, COMMIT.into()],
-        Transaction::WithoutWitness => vec![clear, insert, chain, savepoint],
+        Transaction::None => vec![clear, insert(&[mark.row()]), COMMIT.into()],
+        Transaction::WithoutWitness => vec![clear, insert(&[mark.row()]), chain, savepoint],
         Transaction::WithWitness => {
             // With `enforce_gtid_consistency`, MySQL refuses a write to a MyISAM table in a transaction that has
             // written to InnoDB. Deleting the witness is such a write to InnoDB. MariaDB ignores the comment.
             let enforces = "@@GLOBAL.log_bin AND @@GLOBAL.enforce_gtid_consistency = 'ON'";
             let is_harmless = require(&format!("TRUE /*!50700 AND IF({enforces}, {ALL_TABLES_ROLL_BACK}, TRUE) */"));
-            vec![is_harmless, clear, format!("{insert}, ('{witness}')"), chain, savepoint, delete(&[witness])]
+            vec![is_harmless, clear, insert(&mark.rows()), chain, savepoint, delete(&[mark.witness_row()])]
         }
     };
     // An ASCII string can be compared with a column of any collation.
-    statements.push(format!("SET @diesel_named_lock_mark = _ascii'{row}', @diesel_named_lock_database = DATABASE()"));
-    let Some(database) = elsewhere else {
-        statements.extend(start_counting());
-        return match send(conn, &statements) {
-            Err(error) if is_unmet(&error) => begin(conn, mark, leftovers, Transaction::WithoutWitness, None),
-            sent => sent,
-        };
-    };
-    // The other statements can't be repeated after the `USE`, so they are sent separately.
-    begin(conn, mark, leftovers, transaction, None)?;
-    send(conn, &[&[format!("USE {}", quote(database))][..], &start_counting()].concat())
+    statements.push(format!(
+        "SET @diesel_named_lock_mark = _ascii'{}', @diesel_named_lock_repeatable = FALSE, \
+         @diesel_named_lock_database = DATABASE(), @diesel_named_lock_log = @@sql_log_bin",
+        mark.row()
+    ));
+    statements.extend(start_counting());
+    match send(conn, &statements) {
+        Err(error) if is_unmet(&error) && transaction == Transaction::WithWitness => {
+            write(conn, mark, leftovers, Transaction::WithoutWitness)
+        }
+        sent => sent,
+    }
+}
+
+/// Returns the statements that commit and then open the migration's transaction.
+fn open_transaction() -> [String; 2] {
+    ["COMMIT AND CHAIN NO RELEASE".into(), format!("SAVEPOINT {SAVEPOINT}")]
 }
 
 /// Makes Diesel's table accessible again after a migration: unlocks tables, and returns to the database that was
-/// current at [`begin`]. If the migration has changed the current database, returns the name of the one that it
-/// selected.
-pub(crate) fn return_to_table(conn: &mut dyn SimpleConnection) -> QueryResult<Option<String>> {
-    let is_back = require("CAST(DATABASE() AS BINARY) = CAST(@diesel_named_lock_database AS BINARY)");
-    match send(conn, &["UNLOCK TABLES".into(), is_back.clone()]) {
+/// current at [`begin`].
+pub(crate) fn return_to_table(conn: &mut dyn SimpleConnection) -> QueryResult<Changes> {
+    let is_back = "CAST(DATABASE() AS BINARY) = CAST(@diesel_named_lock_database AS BINARY)";
+    let has_same_log = "@@sql_log_bin = @diesel_named_lock_log";
+    match send(conn, &["UNLOCK TABLES".into(), require(&format!("{is_back} AND {has_same_log}"))]) {
         Err(error) if is_unmet(&error) => {}
-        sent => return sent.map(|()| None),
+        sent => return sent.map(|()| Changes::default()),
     }
-    let (elsewhere, original) = (read(conn, "DATABASE()")?, read(conn, "@diesel_named_lock_database")?);
-    send(conn, &[format!("USE {}", quote(&original)), is_back])?;
-    Ok(Some(elsewhere).filter(|name| !name.is_empty()))
+    let (selected, original) = (read(conn, "DATABASE()")?, read(conn, "@diesel_named_lock_database")?);
+    send(conn, &[format!("USE {}", quote(&original)), require(is_back)])?;
+    let database = Some(selected).filter(|name| !name.is_empty() && *name != original);
+    Ok(Changes { database, has_switched_log: !holds(conn, has_same_log)? })
 }
 
 /// Undoes the migration's part of the transaction that [`begin`] opened, and returns whether every change was undone.
@@ -121,9 +157,21 @@ fn holds(conn: &mut dyn SimpleConnection, condition: &str) -> QueryResult<bool> 
     }
 }
 
+/// Returns whether the migration has declared that it is safe to repeat.
+pub(crate) fn is_repeatable(conn: &mut dyn SimpleConnection) -> QueryResult<bool> {
+    holds(conn, "@diesel_named_lock_repeatable")
+}
+
 /// Deletes rows of Diesel's table, and commits.
-pub(crate) fn remove(conn: &mut dyn SimpleConnection, rows: &[String]) -> QueryResult<()> {
-    commit(conn, delete(rows))
+pub(crate) fn remove(conn: &mut dyn SimpleConnection, rows: &[String], changes: &Changes) -> QueryResult<()> {
+    commit(conn, vec![delete(rows)], changes)
+}
+
+/// Makes sure that the mark exists and its witness does not. A rollback may have restored the witness, and the
+/// migration itself may have emptied the table.
+pub(crate) fn keep(conn: &mut dyn SimpleConnection, mark: &Mark, changes: &Changes) -> QueryResult<()> {
+    let restore = format!("INSERT IGNORE INTO {TABLE} (version) VALUES ('{}')", mark.row());
+    commit(conn, vec![delete(&[mark.witness_row()]), restore], changes)
 }
 
 /// Deletes a mark and its witness, and commits. Does nothing if the witness is gone, because a session that has lost
@@ -134,13 +182,17 @@ pub(crate) fn remove_if_uncommitted(conn: &mut dyn SimpleConnection, mark: &Mark
         mark.row(),
         mark.witness_row()
     );
-    commit(conn, delete)
+    commit(conn, vec![delete], &Changes::default())
 }
 
-/// Executes `statement` and commits. After a failure, rolls back, because a session without autocommit would otherwise
+/// Executes `statements` and commits. After a failure, rolls back, because a session without autocommit would otherwise
 /// keep the rows locked.
-fn commit(conn: &mut dyn SimpleConnection, statement: String) -> QueryResult<()> {
-    send(conn, &[statement, COMMIT.into()]).inspect_err(|_| _ = roll_back(conn))
+fn commit(conn: &mut dyn SimpleConnection, mut statements: Vec<String>, changes: &Changes) -> QueryResult<()> {
+    statements.push(COMMIT.into());
+    if changes.has_switched_log {
+        statements = [vec![COMMIT.into(), RESTORE_LOG.into()], statements, vec![SWITCH_LOG.into()]].concat();
+    }
+    send(conn, &statements).inspect_err(|_| _ = roll_back(conn))
 }
 
 /// Returns the statement with which a user clears a mark.
@@ -156,6 +208,10 @@ pub(crate) fn missing_grant(conn: &mut dyn SimpleConnection, mark: &Mark) -> Opt
     let (database, account) = (read(conn, "DATABASE()").ok()?, read(conn, "CURRENT_USER()").ok()?);
     let (user, host) = account.rsplit_once('@')?;
     Some(format!("GRANT DELETE ON {}.{TABLE} TO {}@{}", quote(&database), quote(user), quote(host)))
+}
+
+fn insert(rows: &[String]) -> String {
+    format!("INSERT INTO {TABLE} (version) VALUES ('{}')", rows.join("'), ('"))
 }
 
 fn delete(rows: &[String]) -> String {

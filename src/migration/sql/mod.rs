@@ -1,10 +1,11 @@
 //! The queries that this crate sends before and after it runs migrations.
 
 pub(super) mod activity;
-mod batch;
+pub(super) mod batch;
 pub(super) mod marks;
 pub(super) mod outline;
 pub(super) mod settings;
+mod tokens;
 
 use diesel::{
     dsl::sql,

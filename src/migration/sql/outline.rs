@@ -10,21 +10,31 @@ use diesel::{
 };
 use diesel_migrations::{EmbeddedMigrations, FileBasedMigrations};
 
+use super::tokens::{UNREADABLE, tokens};
 use crate::migration::step::Step;
 
-/// Facts about a file of SQL. The default stands for a migration whose SQL is unknown.
-#[derive(Debug, Default, Clone, Copy, PartialEq)]
+/// Facts about a file of SQL.
+#[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct Outline {
     /// Whether the file may roll back Diesel's transaction, directly or in a procedure. Later statements would then
-    /// commit although the [witness](crate::migration::mark) is back. A word in a comment or a string also counts.
+    /// commit although the [witness](crate::migration::mark) is back. A word in a string also counts.
     pub(crate) may_roll_back: bool,
-    /// Whether the first statement begins a transaction.
-    pub(crate) first_begins_transaction: bool,
-    /// Whether the first statement drops a single table or view, and so has no effect if it fails.
-    pub(crate) first_drops_one_object: bool,
-    /// Whether the first statement may be MariaDB's `CREATE OR REPLACE TABLE`, which drops the old table even if it
-    /// fails.
-    pub(crate) first_replaces_table: bool,
+    /// How many statements at the start of the file only set variables of the session.
+    pub(crate) leading_sets: u32,
+    /// The first statement after those.
+    pub(crate) first: Kind,
+}
+
+/// The kinds of statement that the server's counters don't tell apart from riskier ones.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) enum Kind {
+    BeginsTransaction,
+    /// A plain `CREATE TABLE`. MariaDB's `CREATE OR REPLACE TABLE` drops the old table even if it fails.
+    CreatesTable,
+    /// A `DROP` of a single table or view. If one of several is missing, MariaDB still drops the others.
+    DropsOneObject,
+    SetsVariables,
+    Other,
 }
 
 impl Outline {
@@ -36,36 +46,47 @@ impl Outline {
     }
 
     /// Gets the SQL by running the migration on a stand-in for a connection, because Diesel has no accessor for it.
-    pub(crate) fn read<DB: Backend>(migration: &dyn Migration<DB>, step: Step) -> Self {
-        let mut reader = Reader(Self::default());
-        // If the file is missing, the real attempt fails too, and reports that.
-        let _ = step.apply(migration, &mut reader);
-        reader.0
+    /// Returns `None` unless the migration sends exactly one batch.
+    pub(crate) fn read<DB: Backend>(migration: &dyn Migration<DB>, step: Step) -> Option<Self> {
+        let mut reader = Reader(Vec::new());
+        step.apply(migration, &mut reader).ok()?;
+        reader.0.pop().filter(|_| reader.0.is_empty())
     }
 
     fn of(sql: &str) -> Self {
-        let is = |word: &str, keywords: &[&str]| keywords.iter().any(|keyword| word.eq_ignore_ascii_case(keyword));
         let code = sql.lines().map(str::trim_start).filter(|line| !line.starts_with("-- ") && !line.starts_with('#'));
-        let mut first = String::new();
-        for line in code.clone() {
-            first.extend([line.split(';').next().unwrap_or_default(), " "]);
-            if line.contains(';') {
-                break;
+        let may_roll_back = code.flat_map(words).any(|word| is(word, &["ROLLBACK", "CALL", "EXECUTE"]));
+        let (mut tokens, mut leading_sets) = (tokens(sql), 0);
+        loop {
+            match Kind::of(tokens.by_ref().take_while(|&token| token != ";").fuse()) {
+                Kind::SetsVariables => leading_sets += 1,
+                first => return Self { may_roll_back, leading_sets, first },
             }
         }
-        let begins_with = |keywords: &[&[&str]]| {
-            let mut words = words(&first);
-            keywords.iter().all(|keywords| words.next().is_some_and(|word| is(word, keywords)))
-        };
-        // A comment or a string could hide the end of the statement.
-        let is_one_name = !first.contains([',', '/', '-', '#', '\'', '"']);
-        Self {
-            may_roll_back: code.flat_map(words).any(|word| is(word, &["ROLLBACK", "CALL", "EXECUTE"])),
-            first_begins_transaction: begins_with(&[&["START"], &["TRANSACTION"]]) || is(first.trim(), &["BEGIN"]),
-            first_drops_one_object: begins_with(&[&["DROP"], &["TABLE", "VIEW"]]) && is_one_name,
-            first_replaces_table: begins_with(&[&["CREATE"], &["OR"], &["REPLACE"], &["TABLE"]]),
+    }
+}
+
+impl Kind {
+    fn of<'a>(mut tokens: impl Iterator<Item = &'a str>) -> Self {
+        let [verb, object] = [(); 2].map(|()| tokens.next().unwrap_or_default());
+        let is_any = |token: &str, risky: &[&str]| token == UNREADABLE || is(token, risky);
+        let mut lacks = |risky: &[&str]| !is_any(object, risky) && !tokens.any(|token| is_any(token, risky));
+        match verb.to_ascii_uppercase().as_str() {
+            "BEGIN" if is(object, &["", "WORK"]) => Self::BeginsTransaction,
+            "START" if is(object, &["TRANSACTION"]) => Self::BeginsTransaction,
+            "CREATE" if is(object, &["TABLE", "TEMPORARY"]) => Self::CreatesTable,
+            "DROP" if is(object, &["TABLE", "VIEW"]) && lacks(&[","]) => Self::DropsOneObject,
+            // A function could write, and the other forms change more than the session.
+            "SET" if lacks(&["(", "FOR", "GLOBAL", "PASSWORD", "PERSIST", "PERSIST_ONLY", "ROLE"]) => {
+                Self::SetsVariables
+            }
+            _ => Self::Other,
         }
     }
+}
+
+fn is(word: &str, keywords: &[&str]) -> bool {
+    keywords.iter().any(|keyword| word.eq_ignore_ascii_case(keyword))
 }
 
 /// Splits SQL into keywords and names. Leading digits are removed, because they may be the version in `/*!50700CALL`.
@@ -76,12 +97,12 @@ fn words(sql: &str) -> impl Iterator<Item = &str> {
         .filter(|word| !word.is_empty())
 }
 
-/// A stand-in for a connection, which sends nothing and keeps the outline of the SQL that it receives.
-struct Reader(Outline);
+/// A stand-in for a connection, which sends nothing and keeps the outline of each batch that it receives.
+struct Reader(Vec<Outline>);
 
 impl SimpleConnection for Reader {
     fn batch_execute(&mut self, sql: &str) -> QueryResult<()> {
-        self.0 = Outline::of(sql);
+        self.0.push(Outline::of(sql));
         Ok(())
     }
 }
@@ -112,11 +133,21 @@ mod tests {
 
     #[test]
     fn only_a_first_statement_that_plainly_drops_one_object_counts_as_such() {
-        for sql in ["DROP TABLE a", "-- Undo a; b, c.\r\ndrop table\r\n `a`;\r\nDROP TABLE b, c", "DROP VIEW d.v;"] {
-            assert!(Outline::of(sql).first_drops_one_object, "{sql}");
+        for sql in ["DROP TABLE a", "-- Undo a; b, c.\r\ndrop table\r\n `a,`;\r\nDROP TABLE b, c", "DROP VIEW d.v;"] {
+            assert_eq!(Outline::of(sql).first, Kind::DropsOneObject, "{sql}");
         }
-        for sql in ["DROP TABLE a,\nb", "DROP TABLE a /* ; */, b", "DROP TABLE a -- ;\n, b", "DO 1; DROP TABLE a", ""] {
-            assert!(!Outline::of(sql).first_drops_one_object, "{sql}");
+        for sql in
+            ["DROP TABLE a /* ; */, b", "DROP TABLE a -- ;\n, b", "DROP TABLE a /*! , b */", "DO 1; DROP TABLE a", ""]
+        {
+            assert_eq!(Outline::of(sql).first, Kind::Other, "{sql}");
+        }
+    }
+
+    #[test]
+    fn only_statements_that_affect_nothing_but_the_session_count_as_leading_sets() {
+        assert_eq!(Outline::of("SET a = 1--1; # ;\nset @b = ';'';'; DO 1; SET c = 1").leading_sets, 2);
+        for sql in ["SET @@GLOBAL.a = 1", "SET @a = f()", "SET STATEMENT a = 1 FOR DO 1", r"SET @a = '\'; DO 1; -- '"] {
+            assert_eq!(Outline::of(sql).leading_sets, 0, "{sql}");
         }
     }
 }
