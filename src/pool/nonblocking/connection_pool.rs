@@ -54,8 +54,8 @@ where
 {
     type Connection = deadpool::managed::Object<M>;
 
-    /// Checks out a connection, with a time limit for deadpool's test of the connection. If this future is dropped while
-    /// deadpool is connecting, a background task finishes the handshake.
+    /// Checks out a connection, with a time limit for deadpool's test of the connection. If this future is dropped
+    /// while deadpool is connecting, a background task finishes the handshake.
     async fn get(&self) -> Result<Self::Connection, Box<dyn Error + Send + Sync>> {
         Ok(super::deadpool_checkout::check_out(self).await?)
     }
