@@ -175,8 +175,8 @@ where
         self.attempt.name()
     }
 
-    /// Rolls back any open transaction that Diesel began, releases the lock on all nodes, and waits until a majority
-    /// has confirmed the release.
+    /// Rolls back any open transaction, releases the lock on all nodes, and waits until a majority has confirmed the
+    /// release.
     ///
     /// # Errors
     ///

@@ -17,6 +17,7 @@ use super::{
 };
 use crate::{
     driver::connection::AnyConnection,
+    error::NamedLockError,
     lock::{NamedLock, blocking::guard::NamedLockGuard},
     name::LockName,
     session::IdleLimit,
@@ -59,10 +60,10 @@ where
     Granted,
     /// Another session holds the lock.
     Busy,
-    /// The lock was released, and the server confirmed that it was held until then. `left_open` is set if a transaction
-    /// had to be rolled back first.
+    /// The lock was released, and the server confirmed that it was held until then. `left_open` is the error for a
+    /// transaction that had to be rolled back first.
     Released {
-        left_open: bool,
+        left_open: Option<NamedLockError>,
     },
     /// The guard that [`Task::Lend`] requested, and the new server info if the task asked for it.
     Lent(Box<NodeGuard<M>>, Option<ServerInfo>),

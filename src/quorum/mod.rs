@@ -249,7 +249,7 @@ type Turn = line::Turn<LockName, Infallible>;
 ///
 /// A node that does not respond delays one section by `answer_within`. Later sections skip that node until a background
 /// thread finds that it responds again. At the end of a section, the quorum waits only 20 ms for nodes whose
-/// confirmation it does not need.
+/// confirmation it does not need, other than the home.
 ///
 /// With three nodes, the wait for a section to begin lasts at most the lock's timeout plus ten times `answer_within`,
 /// whatever the servers do. By then, the section has either begun or returned an error. Ending the section takes at

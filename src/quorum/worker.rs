@@ -399,10 +399,10 @@ where
             return failed("its session was lost");
         };
         let (conn, left_open) = match guard.release_quietly() {
-            Ok(conn) => (conn, false),
+            Ok(conn) => (conn, None),
             // The open transaction was rolled back, and the lock was held until the release, so this still counts as a
             // confirmation.
-            Err(GuardError { conn, error: NamedLockError::TransactionLeftOpen { .. } }) => (conn, true),
+            Err(GuardError { conn, error: error @ NamedLockError::TransactionLeftOpen { .. } }) => (conn, Some(error)),
             Err(failure) => {
                 self.discard(failure.conn);
                 return failed(failure_reason(&failure.error));

@@ -206,6 +206,7 @@ where
 
     /// Gives the home's connection back to its worker, and records whether the closure left a transaction open.
     pub(in crate::quorum) fn take_back(&mut self, (node, mut guard): Lent<M>, has_panicked: bool) {
+        self.used_homes.insert(node);
         // A transaction that an earlier closure began must keep failing on a broken connection. After a rollback, its
         // later statements would commit without the earlier ones.
         let continues_transaction = self.open_transaction() == Some(node);

@@ -64,6 +64,8 @@ where
     is_home_broken: bool,
     /// The node and session that were last fit to be the home. Any other session has to catch up with their commits.
     last_home: Option<(usize, ConnectionId)>,
+    /// The nodes whose connections a closure has used.
+    used_homes: NodeSet,
 }
 
 /// The reason why an attempt ended without acquiring the lock. The attempt holds no lock on any node.
@@ -112,6 +114,7 @@ where
             left_open: None,
             is_home_broken: false,
             last_home: None,
+            used_homes: NodeSet::default(),
         }
     }
 
@@ -349,7 +352,9 @@ where
                 }
                 None => {
                     uses_grace_period = false;
-                    self.protocol.skip_unneeded_responses()
+                    // Only a home's response can tell whether a closure has left a raw transaction open there.
+                    let awaits_home = !(self.protocol.pending() & self.used_homes).is_empty();
+                    if awaits_home { None } else { self.protocol.skip_unneeded_responses() }
                 }
             };
             if let Some(step) = step {
@@ -389,9 +394,10 @@ where
                 Response::Busy
             }
             Reply::Released { left_open } => {
-                // `take_back` may have stored an error in `self.left_open` merely because the connection was marked as
-                // broken. Discard that error if the release found no open transaction on this node.
-                self.left_open = self.left_open.take().filter(|(open_on, _)| left_open || *open_on != node);
+                // The release has the last word. `take_back` can't see a transaction that raw SQL has begun, and it may
+                // have stored an error merely because the connection was marked as broken.
+                let elsewhere = self.left_open.take().filter(|(open_on, _)| *open_on != node);
+                self.left_open = left_open.filter(|_| self.is_ending).map(|error| (node, error)).or(elsewhere);
                 record.state = if self.is_ending { NodeState::Confirmed } else { NodeState::NotAsked };
                 Response::Done
             }
