@@ -78,7 +78,7 @@
 //! ```
 //!
 //! If your connection comes from a pool, pass the pooled connection itself to `run`, as `tick` does. When a server has
-//! become read-only in a failover and refuses to record a run, the job then [makes the pool replace that
+//! become read-only in a failover, the job then fails and [makes the pool replace that
 //! connection](docs::servers_and_proxies#pools-after-a-demotion). If you pass the `&mut MysqlConnection` inside it, as
 //! in `job.run(&mut *pooled, …)`, the job can't tell that there is a pool, so the pool keeps its connection to the
 //! read-only server. The functions that your closure calls can still take a `&mut MysqlConnection`.

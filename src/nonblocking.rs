@@ -5,7 +5,7 @@
 //! have the same meaning, options and errors. In async code, import both from this module instead of the crate root.
 //!
 //! **Every async URL needs `prefer_socket=false`.** Otherwise the driver may switch to a Unix socket on your
-//! application's host, and so bypass a proxy or take the lock on another server. See [Setting up a
+//! application's host, which could lead to another server, so sections refuse such a connection. See [Setting up a
 //! pool](crate::docs::nonblocking#setting-up-a-pool).
 //!
 //! ```no_run

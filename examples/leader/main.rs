@@ -31,7 +31,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 
 /// The application's code, which each of the four processes runs.
 fn be_a_candidate(process: i32) -> Result<(), Box<dyn Error>> {
-    let election = LeaderElection::new(LOCK, connect)?.require_writable().idle_limit(idle_limit());
+    let election = LeaderElection::new(LOCK, connect)?.idle_limit(idle_limit());
     let (tell, leaders) = mpsc::channel();
     thread::spawn(move || resign_when_told(&leaders));
     loop {

@@ -1,6 +1,7 @@
 //! The driver for Diesel's blocking connections. Its methods block, so their futures are always ready.
 
 use std::{
+    mem,
     pin::pin,
     task::{Context, Poll, Waker},
     thread,
@@ -18,7 +19,10 @@ use diesel::{
 use super::{
     Driver, cache,
     connection::AnyConnection,
-    hook,
+    history::History,
+    hook::{self, Hook},
+    kind::wraps_async,
+    proxysql,
     retry::{Failed, error_number},
     status,
 };
@@ -52,6 +56,7 @@ impl<C: AnyConnection> Driver<C> for Blocking {
     }
 
     async fn execute<S: Sql + 'static>(conn: &mut C, statement: S) -> QueryResult<()> {
+        hook::announce(conn.instrumentation());
         conn.execute_returning_count(&C::Backend::statement(statement)).map(drop)
     }
 
@@ -62,11 +67,13 @@ impl<C: AnyConnection> Driver<C> for Blocking {
         Mysql: QueryMetadata<Q::SqlType>,
         Mariadb: QueryMetadata<Q::SqlType>,
     {
+        hook::announce(conn.instrumentation());
         let rows = C::Backend::load(conn, query)?;
         rows.map(|row| C::Backend::read(&row?)).collect()
     }
 
     async fn change<S: Sql>(conn: &mut C, statement: S) -> QueryResult<usize> {
+        hook::announce(conn.instrumentation());
         conn.execute_returning_count(&C::Backend::statement(statement))
     }
 
@@ -75,11 +82,35 @@ impl<C: AnyConnection> Driver<C> for Blocking {
     }
 
     fn prepare_for_section(conn: &mut C) -> bool {
-        let Some(has_failed) = hook::has_failed(conn) else { return hook::install(conn) };
-        if has_failed {
+        if hook::is_unset(conn.instrumentation()) {
+            conn.set_instrumentation(Hook::default());
+            // The cache of a wrapped async connection is not cleared after failures.
+            return !wraps_async::<C>();
+        }
+        if hook::has_failed(conn) == Some(true) {
             cache::clear(conn);
         }
         false
+    }
+
+    fn with_history<T>(conn: &mut C, access: impl FnOnce(&mut History) -> T) -> Option<T> {
+        hook::history(conn.instrumentation()).map(access)
+    }
+
+    fn uses_mysql_async() -> bool {
+        wraps_async::<C>()
+    }
+
+    /// Does nothing if the application has its own hook, because the batch would then be repeated for each section.
+    fn prepare_for_set(conn: &mut C) {
+        let is_needed = match conn.instrumentation().downcast_mut::<Hook>() {
+            Some(hook) => !mem::replace(&mut hook.is_ready_for_set, true),
+            None => hook::is_unset(conn.instrumentation()),
+        };
+        if is_needed && !wraps_async::<C>() {
+            // The only error is an abort of Diesel's transaction, and the caller has none.
+            let _ = proxysql::keep_batches_working(conn);
+        }
     }
 
     fn after_first_acquire(conn: &mut C) {
@@ -87,6 +118,7 @@ impl<C: AnyConnection> Driver<C> for Blocking {
     }
 
     async fn batch(conn: &mut C, sql: &str) -> QueryResult<()> {
+        hook::announce(conn.instrumentation());
         conn.batch_execute(sql)
     }
 
@@ -146,6 +178,7 @@ where
     Mysql: QueryMetadata<S::SqlType>,
     Mariadb: QueryMetadata<S::SqlType>,
 {
+    hook::announce(conn.instrumentation());
     let row = C::Backend::load(conn, Select(statement))?.next().ok_or(Error::NotFound)??;
     C::Backend::read(&row)
 }

@@ -45,9 +45,7 @@ pub(super) fn clear_on_error<C: AnyConnection, T, E>(
 pub(crate) fn clear<C: AnyConnection>(conn: &mut C) {
     // mysql_async never hangs on a failed statement, and clearing its cache would leave all the cached statements open
     // on the server.
-    if !wraps_async::<C>() {
-        clear_on_any_driver(conn);
-    }
+    if wraps_async::<C>() { hook::reset(conn) } else { clear_on_any_driver(conn) }
 }
 
 /// Clears the cache. If the probe can't determine whether the cache was enabled, the cache stays disabled, which is

@@ -1,37 +1,63 @@
-//! An `Instrumentation` hook that records whether a statement has failed. A query can't detect such a failure
-//! afterwards. The hook also records whether Diesel has cached a statement, which shows that the cache is enabled.
+//! An `Instrumentation` hook that records what no query can find out afterwards: whether a statement has failed,
+//! whether Diesel has cached a statement, and whether raw SQL may have begun a transaction.
 //!
 //! A connection has only one hook, and hooks can't be chained. So our hook is not installed if the application has set
 //! its own.
 
-use std::any::Any;
+use std::{any::Any, mem};
 
 use diesel::connection::{DynInstrumentation, Instrumentation, InstrumentationEvent};
 
-use super::{connection::AnyConnection, kind::wraps_async};
+use super::{
+    connection::AnyConnection,
+    history::{History, may_begin_transaction},
+};
 
 #[derive(Default)]
-struct Hook {
+pub(super) struct Hook {
     has_failed: bool,
     has_cached: bool,
+    /// Whether the next statement comes from this crate or from Diesel's transaction manager.
+    is_next_known: bool,
+    /// Whether [`Driver::prepare_for_set`](super::Driver::prepare_for_set) has done its work.
+    pub(super) is_ready_for_set: bool,
+    pub(super) history: History,
 }
 
 impl Instrumentation for Hook {
     fn on_connection_event(&mut self, event: InstrumentationEvent<'_>) {
-        self.has_failed |= matches!(event, InstrumentationEvent::FinishQuery { error: Some(_), .. });
-        self.has_cached |= matches!(event, InstrumentationEvent::CacheQuery { .. });
+        match event {
+            InstrumentationEvent::StartQuery { query, .. } => {
+                let is_known = mem::take(&mut self.is_next_known);
+                if !is_known && self.history.has_no_raw_transaction {
+                    self.history.has_no_raw_transaction = !may_begin_transaction(&query);
+                }
+            }
+            InstrumentationEvent::BeginTransaction { .. }
+            | InstrumentationEvent::CommitTransaction { .. }
+            | InstrumentationEvent::RollbackTransaction { .. } => self.is_next_known = true,
+            InstrumentationEvent::FinishQuery { error, .. } => self.has_failed |= error.is_some(),
+            InstrumentationEvent::CacheQuery { .. } => self.has_cached = true,
+            _ => {}
+        }
     }
 }
 
-/// Installs our hook if the connection has no hook yet, and returns whether it did so. A wrapped async connection needs
-/// no hook, because its cache is not cleared after failures.
-pub(super) fn install<C: AnyConnection>(conn: &mut C) -> bool {
+/// Returns whether the connection, whose current hook is `hook`, has neither our hook nor the application's.
+pub(super) fn is_unset(hook: &dyn Instrumentation) -> bool {
     let type_of = |hook: &dyn Instrumentation| (hook as &dyn Any).type_id();
-    let is_needed = type_of(conn.instrumentation()) == type_of(&*DynInstrumentation::none()) && !wraps_async::<C>();
-    if is_needed {
-        conn.set_instrumentation(Hook::default());
+    type_of(hook) == type_of(&*DynInstrumentation::none())
+}
+
+pub(super) fn history(hook: &mut dyn Instrumentation) -> Option<&mut History> {
+    hook.downcast_mut::<Hook>().map(|hook| &mut hook.history)
+}
+
+/// Announces one of this crate's statements, which leave no transaction open, so that the hook does not inspect it.
+pub(super) fn announce(hook: &mut dyn Instrumentation) {
+    if let Some(hook) = hook.downcast_mut::<Hook>() {
+        hook.is_next_known = true;
     }
-    is_needed
 }
 
 /// Returns whether Diesel has added a statement to its cache since our hook was installed.

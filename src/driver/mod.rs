@@ -16,7 +16,8 @@
 //! Both drivers use `retry` to retry failed statements and to read the server's error number, `abort` to recognise the
 //! error that a retry must not hide, and `kill` to end their own session. `connection` defines the public connection
 //! traits, and `access` lets a section reach a connection that is borrowed, owned or wrapped.
-//! `transaction` and `prepared_transaction` send transaction statements without Diesel's transaction manager.
+//! `transaction` and `prepared_transaction` send transaction statements without Diesel's transaction manager. The
+//! `hook` also keeps the session's `history`.
 //!
 //! # Terms
 //!
@@ -33,6 +34,7 @@ pub(crate) mod cache;
 #[cfg(feature = "async")]
 pub(crate) mod close;
 pub(crate) mod connection;
+pub(crate) mod history;
 pub(crate) mod hook;
 #[cfg(feature = "async")]
 pub(crate) mod idle_scope;
@@ -43,7 +45,6 @@ pub(crate) mod nonblocking;
 pub(crate) mod out_of_sync;
 #[cfg(feature = "blocking")]
 pub(crate) mod prepared_transaction;
-#[cfg(feature = "blocking")]
 pub(crate) mod proxysql;
 pub(crate) mod retry;
 pub(crate) mod status;
@@ -55,7 +56,10 @@ use std::time::Duration;
 
 use diesel::{expression::QueryMetadata, mysql::Mysql, query_builder::Query, result::QueryResult};
 
-use self::retry::{Failed, error_number};
+use self::{
+    history::History,
+    retry::{Failed, error_number},
+};
 use crate::statement::{
     Statement,
     backend::{FromRow, Mariadb, Sql},
@@ -133,6 +137,20 @@ pub(crate) trait Driver<C> {
 
     /// Clears the statement cache, in case a statement failed before the driver started to watch for failures.
     fn after_first_acquire(_conn: &mut C) {}
+
+    /// Calls `access` with what the crate remembers about the session. Returns `None` before the connection's first
+    /// section, and if the application has installed its own hook.
+    fn with_history<T>(_conn: &mut C, _access: impl FnOnce(&mut History) -> T) -> Option<T> {
+        None
+    }
+
+    /// Returns whether mysql_async sends the connection's statements.
+    fn uses_mysql_async() -> bool {
+        Self::IS_ASYNC
+    }
+
+    /// Keeps a prepared `SET` from breaking the application's batches behind ProxySQL.
+    fn prepare_for_set(_conn: &mut C) {}
 
     /// Executes `sql` as plain text. Use this for statements that can't be prepared.
     async fn batch(conn: &mut C, sql: &str) -> QueryResult<()>;

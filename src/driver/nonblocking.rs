@@ -20,8 +20,17 @@ use futures_core::Stream;
 use tokio::time::{sleep, timeout};
 
 use super::{
-    Driver, abort::is_abort, close::Handle, connection::nonblocking::AnyConnection, idle_scope::response_limit,
-    kill::kill_own, out_of_sync::OutOfSync, retry::pauses, status::nonblocking as status,
+    Driver,
+    abort::is_abort,
+    close::Handle,
+    connection::nonblocking::AnyConnection,
+    history::History,
+    hook::{self, Hook},
+    idle_scope::response_limit,
+    kill::kill_own,
+    out_of_sync::OutOfSync,
+    retry::pauses,
+    status::nonblocking as status,
 };
 use crate::statement::{
     Statement,
@@ -66,6 +75,7 @@ impl<C: AnyConnection, H: Handle<Conn = C>> Driver<H> for Nonblocking {
 
     async fn execute<S: Sql + 'static>(handle: &mut H, statement: S) -> QueryResult<()> {
         let limit = response_limit(handle.conn());
+        hook::announce(handle.conn().instrumentation());
         let executed = await_response(
             Duration::ZERO,
             limit,
@@ -88,6 +98,7 @@ impl<C: AnyConnection, H: Handle<Conn = C>> Driver<H> for Nonblocking {
         Mariadb: QueryMetadata<Q::SqlType>,
     {
         Self::query::<Ping>(handle, &Ping).await?;
+        hook::announce(handle.conn().instrumentation());
         let mut rows = pin!(C::Backend::load_async(handle.conn(), query).await?);
         let mut read = Vec::new();
         // Read all rows, because unread rows would block the next statement.
@@ -98,11 +109,24 @@ impl<C: AnyConnection, H: Handle<Conn = C>> Driver<H> for Nonblocking {
     }
 
     async fn change<S: Sql>(handle: &mut H, statement: S) -> QueryResult<usize> {
+        hook::announce(handle.conn().instrumentation());
         handle.conn().execute_returning_count(C::Backend::statement(statement)).await
+    }
+
+    fn prepare_for_section(handle: &mut H) -> bool {
+        if hook::is_unset(handle.conn().instrumentation()) {
+            handle.conn().set_instrumentation(Hook::default());
+        }
+        false
+    }
+
+    fn with_history<T>(handle: &mut H, access: impl FnOnce(&mut History) -> T) -> Option<T> {
+        hook::history(handle.conn().instrumentation()).map(access)
     }
 
     /// A [`ROLLBACK`] has no time limit, because undoing a large transaction can take a long time.
     async fn batch(handle: &mut H, sql: &str) -> QueryResult<()> {
+        hook::announce(handle.conn().instrumentation());
         if sql == ROLLBACK {
             return handle.conn().batch_execute(sql).await;
         }
@@ -201,6 +225,7 @@ async fn first_row<C: AnyConnection, S: Statement>(
     conn: &mut C,
     query: SelectWithNonce<'_, S>,
 ) -> QueryResult<(u64, S::Row)> {
+    hook::announce(conn.instrumentation());
     let mut rows = pin!(C::Backend::load_async(conn, query).await?);
     let mut response = Err(Error::NotFound);
     // Read all rows, because unread rows would block the next statement.

@@ -84,7 +84,8 @@ impl RetryOn {
         let may_retry = self.includes(number) && !is_abort::<D, C>(conn, &error);
         D::clear_cache(conn);
         if number.is_some_and(|number| READ_ONLY.contains(&number)) {
-            leave_read_only_server::<D, C>(conn).await;
+            // The server may be a demoted primary, so the pool should reconnect.
+            discard_if_pooled::<D, C>(conn).await;
         }
         let pause = if may_retry { attempts.next_pause(error) } else { Err(error) };
         pause.map_err(|error| Failed { number, error })
@@ -101,14 +102,16 @@ impl RetryOn {
     }
 }
 
-/// Discards a pooled connection after a read-only error. The server may be a demoted primary, so the pool should
-/// reconnect. A connection without a pool stays usable, because nothing would replace it.
-async fn leave_read_only_server<D: Driver<C>, C>(conn: &mut C) {
-    match Pooling::of::<C>() {
+/// Has a pool replace the connection, and returns whether that required killing the session. A connection without a
+/// pool stays usable, because nothing would replace it.
+pub(crate) async fn discard_if_pooled<D: Driver<C>, C>(conn: &mut C) -> bool {
+    let pooling = Pooling::of::<C>();
+    match pooling {
         Pooling::Plain => {}
         Pooling::ClosesBroken => D::mark_broken(conn),
         Pooling::MayReuseBroken => kill_own::<D, C>(conn).await,
     }
+    pooling == Pooling::MayReuseBroken
 }
 
 /// A policy that retries after any error but an [abort]. The policy suits idempotent statements that never wait. For

@@ -12,8 +12,8 @@ use std::{convert::Infallible, error::Error, time::Duration};
 use self::{
     permits::InvalidPermits,
     text::{
-        already_held, held_by, keep_alive_advice, state_of_swapped_session, time_breakdown, time_in_queue,
-        transaction_left_open,
+        already_held, held_by, keep_alive_advice, open_transaction, state_of_swapped_session, time_breakdown,
+        time_in_queue, transaction_left_open,
     },
 };
 use crate::{
@@ -27,7 +27,7 @@ type Diesel = diesel::result::Error;
 ///
 /// | the closure has… | variants |
 /// |---|---|
-/// | **not run** | [`InvalidName`](Self::InvalidName), [`InvalidIdleLimit`](Self::InvalidIdleLimit), [`InvalidPermits`](Self::InvalidPermits), [`OpenTransaction`](Self::OpenTransaction), [`AlreadyHeld`](Self::AlreadyHeld), [`Timeout`](Self::Timeout), [`NoConnection`](Self::NoConnection), [`Deadlock`](Self::Deadlock), [`Interrupted`](Self::Interrupted), [`Broken`](Self::Broken), [`Refused`](Self::Refused), [`PseudoThreadId`](Self::PseudoThreadId) |
+/// | **not run** | [`InvalidName`](Self::InvalidName), [`InvalidIdleLimit`](Self::InvalidIdleLimit), [`InvalidPermits`](Self::InvalidPermits), [`OpenTransaction`](Self::OpenTransaction), [`AlreadyHeld`](Self::AlreadyHeld), [`Timeout`](Self::Timeout), [`NoConnection`](Self::NoConnection), [`Deadlock`](Self::Deadlock), [`Interrupted`](Self::Interrupted), [`Broken`](Self::Broken), [`Refused`](Self::Refused), [`PseudoThreadId`](Self::PseudoThreadId), [`ReadOnly`](Self::ReadOnly), [`SwitchedToSocket`](Self::SwitchedToSocket) |
 /// | **run**, but another session may have held the lock during part of it | [`Lost`](Self::Lost), [`ConnectionSwapped`](Self::ConnectionSwapped) |
 /// | **run**, and part of it was rolled back | [`TransactionLeftOpen`](Self::TransactionLeftOpen) |
 ///
@@ -134,6 +134,39 @@ pub enum NamedLockError {
         pseudo_thread_id: ConnectionId,
     },
 
+    /// The server is read-only, so it is probably a replica or a demoted primary. A lock there would not exclude the
+    /// sessions of the primary. The closure has not run, and the section holds no lock.
+    ///
+    /// A pooled connection may have been marked as broken, so that the pool
+    /// [replaces it](crate::docs::servers_and_proxies#pools-after-a-demotion). Check out a connection for each attempt.
+    #[error(
+        "named lock `{name}` was refused because the server is read-only, so the lock would not exclude anyone on the \
+         primary: try again on a new connection to the primary; to lock on a replica, use `allow_read_only()`"
+    )]
+    #[non_exhaustive]
+    ReadOnly {
+        /// The name of the lock, or of the first lock if the section has several.
+        name: LockName,
+    },
+
+    /// mysql_async seems to have left the server that the URL names, and to have reconnected through a Unix socket on
+    /// the application's host. That socket may belong to another server. The closure has not run, and the section
+    /// holds no lock. Add `prefer_socket=false` to the URL.
+    ///
+    /// The crate recognises the switch by the number of `SET` statements that the session has executed. So you also get
+    /// this error if your URL names a socket, and the application has sent four or more `SET` statements before the
+    /// connection's first section. In that case, run `SET @diesel_named_lock_socket = 1` after connecting.
+    #[error(
+        "named lock `{name}` was refused because the async driver seems to have switched this connection to a local \
+         socket, which may lead to another server: add `prefer_socket=false` to the URL; if the URL names the socket on \
+         purpose, run `SET @diesel_named_lock_socket = 1` after connecting"
+    )]
+    #[non_exhaustive]
+    SwitchedToSocket {
+        /// The name of the lock, or of the first lock if the section has several.
+        name: LockName,
+    },
+
     /// This session already holds the lock, either in an outer section or because a manual `GET_LOCK` was never
     /// released.
     ///
@@ -153,6 +186,9 @@ pub enum NamedLockError {
     /// The section was refused because the connection is inside a transaction, whose view of the data may be older than
     /// the lock. The transaction is left untouched.
     ///
+    /// That includes a transaction that [raw SQL](crate::docs::transactions#raw-sql) has begun. A pooled connection is
+    /// then marked as broken, so that the pool does not pass the transaction on to its next caller.
+    ///
     /// Inside a transaction, a [`reentrant`](crate::NamedLock::reentrant) lock is refused only if the session does not
     /// already hold it.
     ///
@@ -161,17 +197,12 @@ pub enum NamedLockError {
     ///
     /// A transaction opened by Diesel's `begin_test_transaction` does not cause this error, so you can [test code that
     /// contains sections](crate::docs::testing).
-    #[error(
-        "section on named lock `{name}` refused inside a transaction (depth {depth}), whose view of the data may be older \
-         than the lock: lock before the transaction begins, as `with_named_lock_transaction` does (a lock on a second \
-         connection would still lose updates); take several locks with `NamedLock::all_of`; if an outer section holds the \
-         lock, use `reentrant()`; in a test, replace `test_transaction` by `begin_test_transaction` on a new connection"
-    )]
+    #[error("{}", open_transaction(.name, *.depth))]
     #[non_exhaustive]
     OpenTransaction {
         /// The name of the lock, or of the first lock if the section has several.
         name: LockName,
-        /// How many transactions and savepoints are open.
+        /// How many transactions and savepoints Diesel has opened. This is 0 if raw SQL began the transaction.
         depth: u32,
     },
 
@@ -187,7 +218,7 @@ pub enum NamedLockError {
         /// The name of the lock, or of the first lock if the section has several.
         name: LockName,
         /// How many transactions and savepoints the closure left open. `None` if the number is unknown because
-        /// Diesel's transaction manager was in its error state.
+        /// Diesel's transaction manager was in its error state. `Some(0)` if raw SQL began the transaction.
         depth: Option<u32>,
     },
 
@@ -397,8 +428,9 @@ impl NamedLockError {
     /// in the guide](crate::docs::timeouts_and_retries#retrying) does.
     ///
     /// The result is `true` for [`Timeout`](Self::Timeout), [`NoConnection`](Self::NoConnection),
-    /// [`Interrupted`](Self::Interrupted), [`Broken`](Self::Broken) and [`Deadlock`](Self::Deadlock). After `Broken`,
-    /// retry on another connection. After `Deadlock`, retry only when the enclosing section has released its lock.
+    /// [`Interrupted`](Self::Interrupted), [`Broken`](Self::Broken), [`ReadOnly`](Self::ReadOnly) and
+    /// [`Deadlock`](Self::Deadlock). After `Broken` or `ReadOnly`, retry on another connection. After `Deadlock`, retry
+    /// only when the enclosing section has released its lock.
     ///
     /// The result is `false` for [`Lost`](Self::Lost), because the closure has run, and only you know whether it is
     /// safe to run twice. It is also `false` for [`Database`](Self::Database), so inspect the Diesel error in that
@@ -418,6 +450,7 @@ impl NamedLockError {
                 | Self::Deadlock { .. }
                 | Self::Interrupted { .. }
                 | Self::Broken { .. }
+                | Self::ReadOnly { .. }
         )
     }
 }

@@ -64,8 +64,25 @@ pub(crate) fn state_of_swapped_session(expected: ConnectionId, ended: bool, fail
     }
 }
 
+pub(crate) fn open_transaction(name: &LockName, depth: u32) -> String {
+    if depth == 0 {
+        return format!(
+            "section on named lock `{name}` refused inside a transaction that raw SQL or `autocommit = 0` began, whose \
+             view of the data may be older than the lock: lock before the transaction begins, as \
+             `with_named_lock_transaction` does; if the connection is from a pool, drop it and check out another one"
+        );
+    }
+    format!(
+        "section on named lock `{name}` refused inside a transaction (depth {depth}), whose view of the data may be older \
+         than the lock: lock before the transaction begins, as `with_named_lock_transaction` does (a lock on a second \
+         connection would still lose updates); take several locks with `NamedLock::all_of`; if an outer section holds the \
+         lock, use `reentrant()`; in a test, replace `test_transaction` by `begin_test_transaction` on a new connection"
+    )
+}
+
 pub(crate) fn transaction_left_open(name: &LockName, depth: Option<u32>) -> String {
     let (levels, fix) = match depth {
+        Some(0) => ("begun by raw SQL or `autocommit = 0`".to_owned(), "commit it before the section ends"),
         Some(depth) => (format!("depth {depth}"), "commit it before the section ends (`conn.transaction`)"),
         None => {
             let in_error = "Diesel's transaction manager is in error".to_owned();

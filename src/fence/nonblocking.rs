@@ -12,7 +12,7 @@ use crate::{
 /// runs under that lock.
 ///
 /// The token is already committed when this function returns. It is therefore never issued again, even if the closure
-/// fails, panics, rolls back or is dropped. Any transaction that raw SQL has begun in this session is also committed.
+/// fails, panics, rolls back or is dropped. In a session without autocommit, the open transaction is also committed.
 /// The call takes five round trips on a connection with a warm statement cache.
 ///
 /// If a transaction on the same server has called [`check`] for this lock, `next_token` waits until that transaction

@@ -9,14 +9,19 @@ use crate::{
         retry::{Failed, UNKNOWN_COLUMN},
     },
     name::{self, LockName},
+    section::raw_transaction::{commit_unless_raw, read_state},
 };
 
 pub(crate) async fn next_token<D: Driver<C>, C>(conn: &mut C, name: LockName) -> Result<FencingToken, FenceError> {
     if D::depth(conn)? > 0 {
         return Err(FenceError::InTransaction { name });
     }
-    let issued = sql::next_token::<D, C>(conn, &name, &key(&name)).await;
-    match issued.map_err(|failed| to_fence_error(failed, &name, |name, source| FenceError::NoToken { name, source }))? {
+    let no_token = |failed| to_fence_error(failed, &name, |name, source| FenceError::NoToken { name, source });
+    let state = read_state::<D, C>(conn).await.map_err(no_token)?;
+    if !commit_unless_raw::<D, C>(conn, state).await.map_err(no_token)? {
+        return Err(FenceError::InTransaction { name });
+    }
+    match sql::next_token::<D, C>(conn, &name, &key(&name)).await.map_err(no_token)? {
         Some(token) => Ok(FencingToken(token)),
         None => Err(FenceError::NotHeld { name }),
     }

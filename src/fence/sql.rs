@@ -11,7 +11,7 @@ use crate::{
     driver::{
         Driver,
         retry::{Failed, RetryOn, pauses, retry},
-        transaction::{commit, commit_first},
+        transaction::commit,
     },
     name::LockName,
     statement::{
@@ -125,8 +125,7 @@ impl Statement for NewestToken<'_> {
 /// Issues and commits the next token of `lock`. Returns `None` unless the session that holds the lock is also the
 /// session that issued the token.
 ///
-/// Any transaction that raw SQL has begun is committed first, so that a failure here can't roll back the application's
-/// changes. That `COMMIT` is always sent, because MySQL has no variable that shows whether a transaction is open.
+/// No transaction may be open, because a failure here could roll back the application's changes.
 ///
 /// If any of the statements that issue and read the token fails, a retry repeats all of them, because the value of
 /// `LAST_INSERT_ID()` is undefined after an error (MySQL manual, "Information Functions"). The retry may skip a token,
@@ -136,7 +135,6 @@ pub(crate) async fn next_token<D: Driver<C>, C>(
     lock: &LockName,
     key: &[u8],
 ) -> Result<Option<u64>, Failed> {
-    commit_first::<D, C>(conn).await?;
     retry!(D, conn, RetryOn::Rollback, issue_token_once::<D, C>(conn, lock, key).await)
 }
 

@@ -250,8 +250,8 @@ impl SingletonJob {
     ///
     /// This method does not acquire the lock. A run in progress continues, and the job is due when that run has ended.
     ///
-    /// The account needs the `UPDATE` privilege on the ledger. Like a run, this method commits any changes that raw SQL
-    /// has left uncommitted.
+    /// The account needs the `UPDATE` privilege on the ledger. Like a run, this method commits the open transaction of
+    /// a session without autocommit.
     ///
     /// # Errors
     ///
@@ -267,8 +267,8 @@ impl SingletonJob {
     /// The age of an abandoned run counts from its start. A key that is running is not removed. Keys are deleted and
     /// committed in batches of 500, so that other runs are not held up.
     ///
-    /// The account needs the `DELETE` privilege on the ledger. Like a run, this method commits any changes that raw SQL
-    /// has left uncommitted.
+    /// The account needs the `DELETE` privilege on the ledger. Like a run, this method commits the open transaction of
+    /// a session without autocommit.
     ///
     /// # Errors
     ///

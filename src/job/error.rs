@@ -106,8 +106,8 @@ pub enum JobError {
 
     /// The ledger could not be read, or the start of the run could not be written to it. The closure has not run.
     ///
-    /// This error is also returned if a transaction that raw SQL left open could not be committed. The server may have
-    /// rolled back that transaction.
+    /// This error is also returned if the open transaction of a session without autocommit could not be committed. The
+    /// server may have rolled back that transaction.
     ///
     /// If the connection broke while the start was being written, the ledger may show an abandoned run.
     #[error("job `{job}` has not run: its ledger can't be read or written: {source}")]

@@ -14,9 +14,9 @@ use crate::{
     driver::{
         Driver,
         retry::{Failed, RetryOn, retry},
-        transaction::{commit_first, commit_with_retry},
+        transaction::commit_with_retry,
     },
-    section::acquire,
+    section::{acquire, refusal::check_without_lock},
 };
 
 impl SingletonJob {
@@ -77,10 +77,10 @@ impl SingletonJob {
     }
 
     /// Validates the options and prepares the session for a write to the ledger. The write will be committed, so this
-    /// method refuses a Diesel transaction, and commits any transaction that raw SQL has begun. A run does the same.
+    /// method refuses an open transaction, or commits it in a session without autocommit. A run does the same.
     async fn begin_maintenance<D: Driver<C>, C>(&self, conn: &mut C) -> Result<(), JobError> {
         self.check_values()?;
         acquire::check::<D, C>(conn, self.name())?;
-        commit_first::<D, C>(conn).await.map_err(|failed| self.ledger_error(failed))
+        Ok(check_without_lock::<D, C>(conn, self.name()).await.map_err(|failed| self.ledger_error(failed))??)
     }
 }

@@ -127,6 +127,12 @@ impl SingletonJob {
         Self(self.0.idle_limit(limit))
     }
 
+    /// Allows the job to run on a read-only server. See the blocking
+    /// [`SingletonJob::allow_read_only`](crate::job::SingletonJob::allow_read_only) for details.
+    pub fn allow_read_only(self) -> Self {
+        Self(self.0.allow_read_only())
+    }
+
     /// Delays the retries of a failed run. See the blocking
     /// [`SingletonJob::retry_backoff`](crate::job::SingletonJob::retry_backoff) for details.
     pub fn retry_backoff(self, first: Duration, max: Duration) -> Self {

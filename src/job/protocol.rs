@@ -33,7 +33,6 @@ use crate::{
         Driver,
         abort::is_abort,
         retry::{Failed, UNKNOWN_COLUMN},
-        transaction::commit_first,
     },
     error::NamedLockError,
     lock::{NamedLock, watch::Watch},
@@ -43,6 +42,7 @@ use crate::{
         log_line::TARGET,
         outcome::Section,
         queries::{describe_session, longest_idle_time},
+        refusal::check_without_lock,
     },
     session::SessionInfo,
 };
@@ -145,20 +145,20 @@ impl SingletonJob {
     /// ledger is not upgraded. Otherwise returns whether the session is known to have autocommit on and no open
     /// transaction.
     ///
-    /// The read must not see stale or uncommitted rows, so any transaction that raw SQL has begun is committed first.
-    /// The `COMMIT` is always sent, because MySQL has no variable that shows whether a transaction is open.
+    /// The read must not see stale or uncommitted rows, so a transaction that raw SQL has begun is refused. In a
+    /// session that began without autocommit, the open transaction is committed instead.
     async fn precheck<D: Driver<C>, C>(&self, conn: &mut C) -> Result<bool, Skip> {
         self.check()?;
         if !self.has_ledger() || !matches!(D::depth(conn), Ok(0)) {
             return Ok(false);
         }
-        match commit_first::<D, C>(conn).await {
+        match check_without_lock::<D, C>(conn, self.name()).await {
             // The server may have rolled back the application's transaction instead of committing it. Report the error
             // now, because the next commit would succeed and hide the loss.
             Err(failed) if failed.number.is_some() => return Err(self.ledger_error(failed).into()),
             // A failure without an error number will occur again when we go on to use the lock, and is reported then.
             Err(_) => return Ok(false),
-            Ok(()) => {}
+            Ok(checked) => checked.map_err(JobError::from)?,
         }
         let Ok(snapshot) = self.snapshot::<D, C>(conn).await else { return Ok(false) };
         if ledger::end_read::<D, C>(conn, snapshot.autocommits()).await.is_err() {

@@ -91,11 +91,10 @@ use crate::{error::NamedLockError, lock::NamedLock, name::LockName};
 ///   session's settings. A job with a ledger therefore ends any transaction that Diesel does not know about, as the
 ///   next section explains.
 ///
-/// # Transactions by raw SQL, and sessions without autocommit
+/// # Sessions without autocommit
 ///
-/// Diesel does not know about a transaction that raw SQL has begun, whether with `batch_execute("BEGIN")` or with any
-/// statement after `SET autocommit = 0`. Writes to the ledger must not become part of such a transaction, so a job with
-/// a ledger:
+/// In a session that begins without autocommit, any statement can begin a transaction that Diesel does not know about.
+/// Writes to the ledger must not become part of such a transaction, so in that session, a job with a ledger:
 ///
 /// * **commits** any uncommitted changes when [`run`](Self::run) is called,
 /// * **commits** the closure's uncommitted changes if the closure returns `Ok`, atomically with the record of the run's
@@ -107,9 +106,9 @@ use crate::{error::NamedLockError, lock::NamedLock, name::LockName};
 /// Commit your own changes before you call `run`. The commit at the beginning of `run` may have to wait for a backup.
 /// If `KILL QUERY` interrupts the waiting commit, the server may roll back your changes without reporting an error.
 ///
-/// If the closure begins a transaction through Diesel and leaves it open, the transaction is rolled back and the run
-/// returns [`TransactionLeftOpen`](NamedLockError::TransactionLeftOpen). Inside Diesel's test transaction, a job
-/// commits nothing.
+/// If the closure leaves a Diesel transaction open, or a raw one in a session with autocommit, the transaction is
+/// rolled back and the run returns [`TransactionLeftOpen`](NamedLockError::TransactionLeftOpen). Inside Diesel's test
+/// transaction, a job commits nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 #[must_use = "a `SingletonJob` does nothing until it is run"]
 pub struct SingletonJob {
@@ -321,6 +320,13 @@ impl SingletonJob {
     /// 365 days.
     pub fn idle_limit(mut self, limit: Duration) -> Self {
         self.lock = self.lock.idle_limit(limit);
+        self
+    }
+
+    /// Allows the job to run on a read-only server, as [`NamedLock::allow_read_only`] does for a section. Such a server
+    /// still refuses to record a run, so this option is for jobs without a period, an interval or a key.
+    pub fn allow_read_only(mut self) -> Self {
+        self.lock = self.lock.allow_read_only();
         self
     }
 

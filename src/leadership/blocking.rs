@@ -126,24 +126,23 @@ impl<C: AnyConnection + Send + 'static> LeaderElection<C> {
         self
     }
 
-    /// Makes the candidate lead only on a server that accepts writes, which means that both `read_only` and
-    /// `innodb_read_only` are off. If the server is read-only, the campaign keeps reconnecting until its timeout, and
-    /// then returns [`CampaignError::NoConnection`]. Use this option wherever a primary can fail over.
+    /// Allows the candidate to lead on a read-only server, such as a replica.
     ///
-    /// Off by default. Without this option, a candidate refuses read-only servers only after it has seen a writable
-    /// server. So if a process starts while its database address points to a demoted primary, it logs a warning and
-    /// becomes a second leader.
+    /// By default, a campaign refuses such a server with [`NamedLockError::ReadOnly`] and tries again on a new
+    /// connection, and a leader steps down when its server becomes read-only. With this option, neither happens, so
+    /// each server can have its own leader. A read-only server refuses to issue a fencing token, so the campaign still
+    /// fails there if the database has the table for tokens.
     ///
     /// ```no_run
     /// # use diesel::{Connection, MysqlConnection};
     /// # use diesel_named_lock::leadership::LeaderElection;
-    /// let connect = || MysqlConnection::establish("mysql://app@127.0.0.1/shop");
-    /// let election = LeaderElection::new("shop:scheduler", connect)?.require_writable();
+    /// let connect = || MysqlConnection::establish("mysql://app@replica-1/shop");
+    /// let election = LeaderElection::new("shop:reporter", connect)?.allow_read_only();
     /// # Ok::<_, diesel_named_lock::NamedLockError>(())
     /// ```
     #[must_use]
-    pub fn require_writable(mut self) -> Self {
-        self.election.require_writable();
+    pub fn allow_read_only(mut self) -> Self {
+        self.election.allows_read_only = true;
         self
     }
 

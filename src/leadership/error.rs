@@ -16,8 +16,7 @@ pub enum CampaignError {
     #[error(transparent)]
     Lock(#[from] NamedLockError),
 
-    /// The candidate had no usable connection. Either connecting failed, the server did not respond, or the server is
-    /// read-only although the candidate needs a writable server.
+    /// The candidate had no usable connection. Either connecting failed, or the server did not respond.
     #[error("no connection for a campaign: {0}")]
     NoConnection(Box<dyn Error + Send + Sync>),
 

@@ -9,7 +9,7 @@
 //! # fn start_due_jobs() {}
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! let connect = || MysqlConnection::establish("mysql://app@127.0.0.1/shop");
-//! let election = LeaderElection::new("shop:scheduler", connect)?.require_writable();
+//! let election = LeaderElection::new("shop:scheduler", connect)?;
 //! loop {
 //!     let leadership = election.campaign(Duration::MAX)?;
 //!     while !leadership.stepped_down(Duration::from_secs(1)) {

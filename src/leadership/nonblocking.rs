@@ -42,8 +42,7 @@ type Connect<C> = dyn Fn() -> Pin<Box<dyn Future<Output = Result<C, BoxError>> +
 ///
 /// Run this function on every host, for example with `tokio::spawn`. It campaigns again after each outage, and returns
 /// only if it meets an error that retrying can't fix. The URL [needs
-/// `prefer_socket=false`](crate::docs::nonblocking#setting-up-a-pool), or each host may elect a leader on its own
-/// server:
+/// `prefer_socket=false`](crate::docs::nonblocking#setting-up-a-pool):
 ///
 /// ```no_run
 /// # async fn run_due_jobs() {}
@@ -58,7 +57,7 @@ type Connect<C> = dyn Fn() -> Pin<Box<dyn Future<Output = Result<C, BoxError>> +
 ///         let url = url.clone();
 ///         async move { AsyncMysqlConnection::establish(&url).await }
 ///     };
-///     let election = LeaderElection::new("shop:scheduler", connect)?.require_writable();
+///     let election = LeaderElection::new("shop:scheduler", connect)?;
 ///     loop {
 ///         let leadership = election.campaign(Duration::MAX).await?;
 ///         while leadership.is_leader() {
@@ -125,11 +124,11 @@ impl<C: AnyOwnedConnection> LeaderElection<C> {
         self
     }
 
-    /// Makes the candidate lead only on a server that accepts writes. Off by default. See the blocking
-    /// [`LeaderElection::require_writable`](crate::leadership::LeaderElection::require_writable) for details.
+    /// Allows the candidate to lead on a read-only server. Off by default. See the blocking
+    /// [`LeaderElection::allow_read_only`](crate::leadership::LeaderElection::allow_read_only) for details.
     #[must_use]
-    pub fn require_writable(mut self) -> Self {
-        self.election.require_writable();
+    pub fn allow_read_only(mut self) -> Self {
+        self.election.allows_read_only = true;
         self
     }
 

@@ -3,10 +3,6 @@
 use std::{
     fmt,
     ops::DerefMut,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
     time::{Duration, Instant},
 };
 
@@ -77,9 +73,7 @@ pub(super) struct Election {
     pub(super) idle_limit: Duration,
     pub(super) longest_pause: Duration,
     pub(super) waits_for_old_leader: bool,
-    /// Whether the candidate refuses read-only servers. `require_writable` sets this flag. The flag is also set as
-    /// soon as the candidate has seen a writable server.
-    needs_writable: Arc<AtomicBool>,
+    pub(super) allows_read_only: bool,
 }
 
 /// The start time and the fencing token of one leadership.
@@ -92,19 +86,16 @@ pub(super) struct Term {
 impl Election {
     pub(super) fn new(lock: NamedLock) -> Self {
         let (idle_limit, longest_pause) = (Duration::from_secs(15), Duration::from_secs(5));
-        Self { lock, idle_limit, longest_pause, waits_for_old_leader: false, needs_writable: Arc::default() }
+        Self { lock, idle_limit, longest_pause, waits_for_old_leader: false, allows_read_only: false }
     }
 
     pub(super) fn name(&self) -> &LockName {
         &self.lock.names()[0]
     }
 
-    pub(super) fn require_writable(&mut self) {
-        self.needs_writable.store(true, Ordering::Relaxed);
-    }
-
     pub(super) fn lock(&self, wait: Duration) -> NamedLock {
-        self.lock.clone().timeout(wait).idle_limit(self.idle_limit)
+        // `check_primary` refuses a read-only server, both before the wait and after the grant.
+        self.lock.clone().timeout(wait).idle_limit(self.idle_limit).allow_read_only()
     }
 
     pub(super) async fn campaign<K: Candidate<C>, C>(
@@ -159,7 +150,7 @@ impl Election {
         Ok(leadership)
     }
 
-    /// Returns whether the server accepts writes. A read-only server is an error if the candidate needs a writable one.
+    /// Returns an error if the server is read-only, unless the candidate allows that.
     /// `was_checked` says whether this connection has passed the check before. If it has, a cheaper query is enough.
     ///
     /// After an error, this method kills the session, so that a pool of any kind has to open a new connection.
@@ -167,12 +158,17 @@ impl Election {
         &self,
         conn: &mut C,
         was_checked: bool,
-    ) -> Result<bool, CampaignError> {
-        let checked = is_writable::<D, C>(conn, &self.needs_writable, was_checked).await;
-        if checked.is_err() {
-            kill_own::<D, C>(conn).await;
+    ) -> Result<(), CampaignError> {
+        if self.allows_read_only {
+            return Ok(());
         }
-        checked.map_err(|error| CampaignError::NoConnection(error.into()))
+        let error = match is_writable::<D, C>(conn, was_checked).await {
+            Ok(true) => return Ok(()),
+            Ok(false) => NamedLockError::ReadOnly { name: self.name().clone() }.into(),
+            Err(error) => CampaignError::NoConnection(error.into()),
+        };
+        kill_own::<D, C>(conn).await;
+        Err(error)
     }
 
     /// Begins a term for a candidate that has just acquired the lock. Issues a fencing token if the database has the
@@ -181,8 +177,10 @@ impl Election {
         &self,
         mut guard: K::Guard,
     ) -> Result<(K::Watched, Term), CampaignError> {
-        let is_writable = self.check_primary::<K::Driver, C>(&mut guard, true).await?;
-        K::tracker(&mut guard).watch_for_demotion(self.needs_writable.clone());
+        self.check_primary::<K::Driver, C>(&mut guard, true).await?;
+        if !self.allows_read_only {
+            K::tracker(&mut guard).watch_for_demotion();
+        }
         #[cfg(feature = "fence")]
         let token = match next_token::<K::Driver, C>(&mut guard, self.name().clone()).await {
             Err(error @ FenceError::NoTable { .. }) => {
@@ -204,13 +202,6 @@ impl Election {
                 Err(KeepAliveError::Database { source, .. }) => return Err(self.broken_error(source)),
             }
         };
-        if !is_writable {
-            warn!(
-                target: TARGET, connection;
-                "elected leader for named lock `{}` on a read-only server, so another process may lead on the primary: \
-                 call `require_writable()` to lead only on a writable server", self.name()
-            );
-        }
         debug!(target: TARGET, connection; "elected leader for named lock `{}` on connection {connection}", self.name());
         Ok((
             watched,
@@ -234,7 +225,7 @@ impl fmt::Debug for Election {
             .field("idle_limit", &self.idle_limit)
             .field("longest_pause", &self.longest_pause)
             .field("waits_for_old_leader", &self.waits_for_old_leader)
-            .field("needs_writable", &self.needs_writable)
+            .field("allows_read_only", &self.allows_read_only)
             .finish_non_exhaustive()
     }
 }

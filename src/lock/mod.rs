@@ -265,10 +265,13 @@ impl NamedLock {
         self
     }
 
-    /// Allows a section to lock on a read-only server, such as a replica.
+    /// Allows a section to lock on a read-only server, such as a replica. Without this option, the section fails there
+    /// with [`NamedLockError::ReadOnly`].
     ///
     /// Each server has its own named locks, so a lock on a replica excludes only the sessions of that replica. Use this
     /// option only if all users of the lock connect to the same server, whichever server is the primary.
+    ///
+    /// In a [`NamedLockPool`](crate::pool::NamedLockPool), a section with this option is excluded from hand-offs.
     ///
     /// ```
     /// # use diesel_named_lock::NamedLock;
@@ -345,6 +348,14 @@ impl NamedLock {
         let Self { timeout, reentrant, allows_read_only, .. } = *self;
         let idle_limit = self.idle_limit.map(IdleLimit::new).transpose()?;
         let slots = self.slots.clone();
-        Ok(Request { deadline: timeout.start(), first_wait: timeout, reentrant, allows_read_only, idle_limit, slots })
+        Ok(Request {
+            deadline: timeout.start(),
+            first_wait: timeout,
+            reentrant,
+            allows_read_only,
+            is_for_pool: false,
+            idle_limit,
+            slots,
+        })
     }
 }

@@ -72,6 +72,11 @@ impl WaitTimes {
     }
 }
 
+/// Returns the request for a lock on a connection that the pool has just checked out.
+pub(crate) fn after_checkout(request: &Request) -> Request {
+    Request { first_wait: request.deadline.remaining(), is_for_pool: true, ..request.clone() }
+}
+
 /// Returns how long a checkout may take. A section with a timeout of zero does not wait for the lock, but still waits
 /// up to `pool_timeout` for a connection.
 pub(crate) fn checkout_limit(deadline: Deadline, pool_timeout: Duration) -> Duration {
@@ -104,7 +109,12 @@ impl HandOffs {
     /// Returns whether a section with this lock and request can give and receive hand-offs.
     pub(crate) fn applies_to(&self, lock: &NamedLock, request: &Request) -> bool {
         let is_single_lock = lock.names().len() == 1 && request.slots.is_none();
-        is_single_lock && !request.reentrant && request.idle_limit.is_none() && self.max > 0
+        // A section that allows a read-only server must not pass its lock to one that doesn't.
+        is_single_lock
+            && !request.allows_read_only
+            && !request.reentrant
+            && request.idle_limit.is_none()
+            && self.max > 0
     }
 
     /// Returns whether the limits allow one more hand-off. If they don't, the lock must be released so that other

@@ -47,6 +47,8 @@ pub(crate) struct Request {
     pub(crate) first_wait: Timeout,
     pub(crate) reentrant: bool,
     pub(crate) allows_read_only: bool,
+    /// Whether a `NamedLockPool` has checked the connection out for this request.
+    pub(crate) is_for_pool: bool,
     pub(crate) idle_limit: Option<IdleLimit>,
     /// The slots of permits or of a shared lock. If this is set, the section acquires some or all of these slots
     /// instead of the tracker's names.
@@ -84,7 +86,7 @@ impl LockTracker {
     /// # Errors
     ///
     /// Returns an error if any lock was not acquired. In that case no lock is held, and the connection is still usable
-    /// unless the error is [`Broken`](NamedLockError::Broken).
+    /// unless the error is [`Broken`](NamedLockError::Broken), or a pooled connection was refused for its state.
     pub(crate) async fn acquire<D: Driver<C>, C>(
         &mut self,
         conn: &mut C,
@@ -99,7 +101,14 @@ impl LockTracker {
         if is_first {
             D::after_first_acquire(conn);
         }
+        let acquired = match acquired {
+            // A busy lock means nothing on the wrong server, so a refusal replaces the timeout.
+            Ok(()) | Err(NamedLockError::Timeout { .. }) => self.check_state::<D, C>(conn, request).await.and(acquired),
+            failed => failed,
+        };
         let Err(error) = acquired else { return Ok(()) };
+        // The closure has not run, so the release must not look for a transaction.
+        self.checked_start = None;
         if !self.killed && matches!(&error, NamedLockError::Broken { source, .. } if OutOfSync::is(source)) {
             // The connection is out of sync, so every further query would only run into its time limit.
             self.kill::<D, C>(conn).await;
@@ -119,6 +128,7 @@ impl LockTracker {
             self.kill::<D, C>(conn).await;
         }
         if !self.killed {
+            self.discard_if_refused::<D, C>(conn, &error).await;
             return Err(error);
         }
         let error = into_broken(error);
@@ -255,7 +265,8 @@ impl LockTracker {
         wait: Timeout,
     ) -> Result<(), NamedLockError> {
         self.in_doubt = true;
-        let response = wait_for_lock::<D, C>(conn, self.name(self.held), deadline, wait).await?;
+        let response =
+            wait_for_lock::<D, C>(conn, &self.names.as_slice()[self.held], deadline, wait, &mut self.state).await?;
         self.check_response::<D, C>(conn, response, deadline).await
     }
 
@@ -383,7 +394,9 @@ fn into_broken(error: NamedLockError) -> NamedLockError {
             NamedLockError::Broken { name, source: Error::BrokenTransactionManager }
         }
         NamedLockError::Refused { name, source } => NamedLockError::Broken { name, source },
-        NamedLockError::AlreadyHeld { name, .. } | NamedLockError::PseudoThreadId { name, .. } => {
+        NamedLockError::AlreadyHeld { name, .. }
+        | NamedLockError::PseudoThreadId { name, .. }
+        | NamedLockError::OpenTransaction { name, depth: 0 } => {
             NamedLockError::Broken { name, source: Error::BrokenTransactionManager }
         }
         other => other,

@@ -29,8 +29,9 @@
 //!
 //! `acquire` and `release` contain the main path. They use `waiting` to wait for one lock, `several` for batches of
 //! locks, `slots` for permits and shared locks, and `reentry` and `abort` for a re-entrant section inside a
-//! transaction. The helpers in `queries`, `kill`, `idle_limit` and `clean` need no tracker, and other modules use them
-//! as well.
+//! transaction. `refusal` checks the session's state, with the help of `raw_transaction` and `transport`.
+//!
+//! The helpers in `queries`, `kill`, `idle_limit` and `clean` need no tracker, and other modules use them as well.
 
 mod abort;
 pub(crate) mod acquire;
@@ -40,13 +41,16 @@ pub(crate) mod kill;
 pub(crate) mod log_line;
 pub(crate) mod outcome;
 pub(crate) mod queries;
+pub(crate) mod raw_transaction;
 mod reentry;
+pub(crate) mod refusal;
 mod release;
 mod several;
 mod slots;
 #[cfg(test)]
 mod tests;
 pub(crate) mod tracker;
+mod transport;
 mod waiting;
 
 pub use self::outcome::Section;

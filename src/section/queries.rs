@@ -1,9 +1,6 @@
 //! Queries about a lock and about the session. `KILL QUERY` can interrupt any query, so each of these is safe to retry.
 
-use std::{
-    sync::atomic::{AtomicBool, Ordering},
-    time::Duration,
-};
+use std::time::Duration;
 
 use diesel::result::{Error, QueryResult};
 
@@ -117,33 +114,15 @@ pub(crate) async fn ping<D: Driver<C>, C>(conn: &mut C) -> QueryResult<()> {
     query_with_retry::<D, C, _>(conn, &Ping).await
 }
 
-/// Returns whether the server accepts writes. Returns an error if the server is read-only and `is_required` is set.
-///
-/// This function sets `is_required` once it has seen the server accept writes, because a server that becomes read-only
-/// later may be a demoted primary.
+/// Returns whether the server accepts writes.
 ///
 /// `innodb_read_only` changes only with a restart, and querying this variable at every ping would fill MariaDB's slow
-/// log. Set `was_checked` if this session was checked before. On MariaDB, `innodb_read_only` is then queried only to
-/// confirm that a read-only server has become writable.
-pub(crate) async fn is_writable<D: Driver<C>, C>(
-    conn: &mut C,
-    is_required: &AtomicBool,
-    was_checked: bool,
-) -> QueryResult<bool> {
-    let (cheap, full) = (&IsReadOnly::<false>, &IsReadOnly::<true>);
-    let is_read_only = if !was_checked {
-        query_with_retry::<D, C, _>(conn, full).await?
-    } else if is_required.load(Ordering::Relaxed) {
-        query_with_retry::<D, C, _>(conn, cheap).await?
-    } else {
-        query_with_retry::<D, C, _>(conn, cheap).await? || query_with_retry::<D, C, _>(conn, full).await?
-    };
-    if !is_read_only {
-        is_required.store(true, Ordering::Relaxed);
-    } else if is_required.load(Ordering::Relaxed) {
-        return Err(Error::QueryBuilderError("the server is read-only".into()));
-    }
-    Ok(!is_read_only)
+/// log. So set `was_checked` if this session has passed the check before.
+pub(crate) async fn is_writable<D: Driver<C>, C>(conn: &mut C, was_checked: bool) -> QueryResult<bool> {
+    Ok(!match was_checked {
+        true => query_with_retry::<D, C, _>(conn, &IsReadOnly::<false>).await?,
+        false => query_with_retry::<D, C, _>(conn, &IsReadOnly::<true>).await?,
+    })
 }
 
 /// Returns the session's `wait_timeout`, which is how long the server lets the session be idle.

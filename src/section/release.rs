@@ -27,7 +27,7 @@ use crate::{
     statement::{
         Statement,
         backend::Mariadb,
-        release::{ReleaseLock, Response},
+        release::{OutsideTransaction, ReleaseLock, Response},
     },
 };
 
@@ -59,6 +59,7 @@ impl LockTracker {
             self.held = self.held.min(last);
             released = released.and(result);
         }
+        let rolled_back = if self.found_raw_transaction { Err(self.left_open(Some(0))) } else { rolled_back };
         match (rolled_back, released) {
             (Err(left_open @ NamedLockError::TransactionLeftOpen { .. }), Err(lost)) => {
                 let connection = self.session.get();
@@ -76,13 +77,20 @@ impl LockTracker {
     /// transaction must not be rolled back here.
     async fn roll_back<D: Driver<C>, C>(&mut self, conn: &mut C) -> Result<Option<ConnectionId>, NamedLockError> {
         let depth = D::depth(conn).map(|depth| depth.saturating_sub(self.outer_depth));
+        if self.killed || self.held == 0 {
+            return Ok(None);
+        }
         let may_be_open = match depth {
-            Ok(0) => self.rolls_back_raw && !D::is_in_test_transaction(conn),
+            Ok(0) if D::is_in_test_transaction(conn) => {
+                self.is_transaction_resolved = true;
+                false
+            }
+            Ok(0) => self.rolls_back_raw || self.may_have_left_raw_transaction::<D, C>(conn).await,
             Ok(_) => true,
             // A plain `ROLLBACK` would end the transaction of an outer section.
             Err(_) => self.outer_depth == 0,
         };
-        if self.killed || self.held == 0 || !may_be_open {
+        if !may_be_open {
             return Ok(None);
         }
         let swapped = retry!(D, conn, DeferAbort(&mut self.abort), self.swapped_in_session::<D, C>(conn).await);
@@ -98,17 +106,35 @@ impl LockTracker {
             Ok(other) => return Ok(other),
             Err(source) => Err(source),
         };
+        self.is_transaction_resolved = true;
         match rolled_back {
-            Ok(true) => {
-                let depth = depth.ok().filter(|&depth| depth > 0);
-                Err(NamedLockError::TransactionLeftOpen { name: self.names.first().clone(), depth })
-            }
+            Ok(true) => Err(self.left_open(depth.ok())),
             Ok(false) => Ok(None),
             Err(source) => {
                 self.kill::<D, C>(conn).await;
                 Err(self.lost(0, Some(source)))
             }
         }
+    }
+
+    fn left_open(&self, depth: Option<u32>) -> NamedLockError {
+        NamedLockError::TransactionLeftOpen { name: self.names.first().clone(), depth }
+    }
+
+    /// Rolls back a raw transaction that MariaDB has reported during the release. Kills the session if that fails.
+    async fn roll_back_if_reported<D: Driver<C>, C>(
+        &mut self,
+        conn: &mut C,
+        in_transaction: Option<bool>,
+    ) -> Result<(), NamedLockError> {
+        if self.release_checks_transaction() && in_transaction == Some(true) {
+            if let Err(source) = self.roll_back_raw::<D, C>(conn).await {
+                self.kill::<D, C>(conn).await;
+                return Err(self.lost(0, Some(source)));
+            }
+            (self.found_raw_transaction, self.is_transaction_resolved) = (true, true);
+        }
+        Ok(())
     }
 
     /// Rolls back the transactions and savepoints beyond `outer_depth`, one level at a time, through Diesel's
@@ -154,7 +180,7 @@ impl LockTracker {
     async fn roll_back_unknown<D: Driver<C>, C>(&self, conn: &mut C) -> QueryResult<bool> {
         let is_open = self.is_in_transaction::<D, C>(conn).await?;
         if is_open {
-            roll_back_raw_sql::<D, C>(conn).await?;
+            self.roll_back_raw::<D, C>(conn).await?;
         }
         Ok(is_open)
     }
@@ -192,7 +218,7 @@ impl LockTracker {
         match response {
             Ok(Response::Released) => Ok(()),
             Ok(Response::NotHeld) => Err(self.lost(index, interruption)),
-            Ok(Response::OtherSession) => self.release_after_id_change::<D, C>(conn, index).await,
+            Ok(Response::OtherSession) => self.release_after_refusal::<D, C>(conn, index).await,
             unclear => {
                 self.kill::<D, C>(conn).await;
                 Err(self.lost(index, unclear.err()))
@@ -213,7 +239,10 @@ impl LockTracker {
         mut was_released: bool,
     ) -> (QueryResult<Response>, Option<Error>) {
         let release = ReleaseLock { name: self.name(index), session: own_session.get(), seen_as: self.session };
-        let (mut response, interruption) = release_with_retry::<D, C, _>(conn, &release).await;
+        let (mut response, interruption) = match self.release_checks_transaction() {
+            true => release_with_retry::<D, C, _>(conn, &OutsideTransaction(&release)).await,
+            false => release_with_retry::<D, C, _>(conn, &release).await,
+        };
         while let Ok(Response::HeldAgain) = response {
             was_released = true;
             response = query_with_retry::<D, C, _>(conn, &release).await;
@@ -226,9 +255,10 @@ impl LockTracker {
         }
     }
 
-    /// Handles a release that found a different `CONNECTION_ID()`. If the closure has only set `pseudo_thread_id`, the
-    /// release is repeated with the new id. If the closure has swapped the connection, that is reported as an error.
-    async fn release_after_id_change<D: Driver<C>, C>(
+    /// Handles a release that found a different `CONNECTION_ID()` or a raw transaction. If the closure has only set
+    /// `pseudo_thread_id` or left a transaction open, the release is repeated with the new id or after a rollback. If
+    /// the closure has swapped the connection, that is reported as an error.
+    async fn release_after_refusal<D: Driver<C>, C>(
         &mut self,
         conn: &mut C,
         index: usize,
@@ -241,6 +271,7 @@ impl LockTracker {
         let released = match found {
             Ok(found) => {
                 self.update_timeouts_session(found.own_session);
+                self.roll_back_if_reported::<D, C>(conn, found.in_transaction).await?;
                 self.send_release::<D, C>(conn, index, found.own_session, false).await.0
             }
             Err(source) => Err(source),
@@ -263,6 +294,7 @@ impl LockTracker {
             || retry!(D, conn, DeferAbort(&mut self.abort), who_am_i::<D, C>(conn).await) == Ok(self.session);
         if is_this_session {
             self.update_timeouts_session(found.own_session);
+            self.roll_back_if_reported::<D, C>(conn, found.in_transaction).await?;
         }
         match found.holder == Some(self.session) {
             _ if !is_this_session => Err(self.swapped(index, found.own_session, Ok(false))),

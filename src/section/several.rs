@@ -4,6 +4,7 @@ use std::iter;
 
 use super::{
     queries::holds_lock,
+    refusal::request_locks,
     release::release_with_retry,
     tracker::LockTracker,
     waiting::{MYSQL_TIME_LIMIT, classify_failure},
@@ -33,7 +34,7 @@ impl LockTracker {
     ) -> Result<usize, NamedLockError> {
         self.in_doubt = true;
         let query = GetLocks { names: &self.names.as_slice()[self.held..][..count] };
-        match D::query_diagnosed(conn, &query).await {
+        match request_locks::<D, C, _>(conn, &query, &mut self.state).await {
             Ok((_, Response::Busy)) => Ok(0),
             Ok((acquired, response)) => {
                 self.check_response::<D, C>(conn, response, deadline).await?;
@@ -58,7 +59,11 @@ impl LockTracker {
     /// Releases the most recently acquired locks, as many as fit into one statement.
     pub(super) async fn release_several<D: Driver<C>, C>(&mut self, conn: &mut C) -> Result<(), NamedLockError> {
         let first = self.held.saturating_sub(MAX_BATCH);
-        let release = ReleaseLocks { names: &self.names.as_slice()[first..self.held], session: self.session.get() };
+        let release = ReleaseLocks {
+            names: &self.names.as_slice()[first..self.held],
+            session: self.session.get(),
+            is_outside_transaction: self.release_checks_transaction(),
+        };
         let (responses, mut interruption) = release_with_retry::<D, C, _>(conn, &release).await;
         let responses = match responses {
             Ok(responses) => responses,
@@ -73,7 +78,8 @@ impl LockTracker {
             let result = match response {
                 release::Response::Released => Ok(()),
                 release::Response::NotHeld => Err(self.lost(index, interruption.take())),
-                // The session acquired the lock more than once, or its id has changed. Release such a lock on its own.
+                // The session acquired the lock more than once, its id has changed, or a transaction is open. Release
+                // such a lock on its own.
                 release::Response::HeldAgain => self.release_held::<D, C>(conn, index, true).await,
                 release::Response::OtherSession => self.release_held::<D, C>(conn, index, false).await,
             };

@@ -17,6 +17,7 @@ use super::{
     acquire::Request,
     log_line::TARGET,
     queries::who_am_i,
+    refusal::request_locks,
     tracker::LockTracker,
     waiting::{classify_failure, timed_out},
 };
@@ -32,6 +33,7 @@ use crate::{
     statement::{
         acquire,
         slots::{CountHeld, Enter, Entered, FirstHeld, IsAnyFree, Response, TakeSlot},
+        state::SessionState,
     },
     time::Deadline,
 };
@@ -93,7 +95,7 @@ impl LockTracker {
         let mut pauses = (1..=LONGEST_TURNSTILE_PAUSE).map(Duration::from_millis);
         let Entered { response, session, beyond } = loop {
             self.in_doubt = true;
-            let entered = try_to_enter::<D, C>(conn, slots, is_last).await;
+            let entered = try_to_enter::<D, C>(conn, slots, is_last, &mut self.state).await;
             let entered = entered.map_err(|failed| classify_failure(slots.turnstile(), deadline, failed))?;
             if entered.response != Response::Busy {
                 break entered;
@@ -156,8 +158,9 @@ impl LockTracker {
             (self.in_doubt, self.was_not_held) = (true, true);
             let pause_now = deadline.at_most(pause).as_secs_f64();
             let query = TakeSlot { slots, candidates: &candidates, pause: pause_now, is_last };
-            let (response, session) =
-                D::query_diagnosed(conn, &query).await.map_err(|failed| classify_failure(awaited, deadline, failed))?;
+            let (response, session) = request_locks::<D, C, _>(conn, &query, &mut self.state)
+                .await
+                .map_err(|failed| classify_failure(awaited, deadline, failed))?;
             match response {
                 Response::Slot(slot) => {
                     self.check_slot::<D, C>(conn, &slots.slots()[slot], session, deadline).await?;
@@ -304,14 +307,19 @@ impl LockTracker {
 }
 
 /// Sends the smallest variant of [`Enter`] that has an attempt for every slot.
-async fn try_to_enter<D: Driver<C>, C>(conn: &mut C, slots: &Slots, is_last: bool) -> Result<Entered, Failed> {
+async fn try_to_enter<D: Driver<C>, C>(
+    conn: &mut C,
+    slots: &Slots,
+    is_last: bool,
+    state: &mut Option<SessionState>,
+) -> Result<Entered, Failed> {
     match (slots.slots().len(), is_last) {
-        (..=4, true) => D::query_diagnosed(conn, &Enter::<4, true>(slots)).await,
-        (..=4, false) => D::query_diagnosed(conn, &Enter::<4, false>(slots)).await,
-        (..=16, true) => D::query_diagnosed(conn, &Enter::<16, true>(slots)).await,
-        (..=16, false) => D::query_diagnosed(conn, &Enter::<16, false>(slots)).await,
-        (_, true) => D::query_diagnosed(conn, &Enter::<64, true>(slots)).await,
-        (_, false) => D::query_diagnosed(conn, &Enter::<64, false>(slots)).await,
+        (..=4, true) => request_locks::<D, C, _>(conn, &Enter::<4, true>(slots), state).await,
+        (..=4, false) => request_locks::<D, C, _>(conn, &Enter::<4, false>(slots), state).await,
+        (..=16, true) => request_locks::<D, C, _>(conn, &Enter::<16, true>(slots), state).await,
+        (..=16, false) => request_locks::<D, C, _>(conn, &Enter::<16, false>(slots), state).await,
+        (_, true) => request_locks::<D, C, _>(conn, &Enter::<64, true>(slots), state).await,
+        (_, false) => request_locks::<D, C, _>(conn, &Enter::<64, false>(slots), state).await,
     }
 }
 

@@ -183,7 +183,15 @@ fn section(conn: &mut FakeConnection, case: Case, names: &Names, works: &[Work])
         Timeout::After(time) if time < Duration::from_millis(1) => Instant::now() - time,
         _ => Instant::now() + Duration::from_secs(86_400),
     });
-    let request = Request { deadline, first_wait: timeout, reentrant, allows_read_only: false, idle_limit, slots };
+    let request = Request {
+        deadline,
+        first_wait: timeout,
+        reentrant,
+        allows_read_only: false,
+        is_for_pool: false,
+        idle_limit,
+        slots,
+    };
     let mut tracker = LockTracker::new(names.clone());
     let mut work = None;
     let run = || {
@@ -278,7 +286,10 @@ fn assert_invariants(conn: &FakeConnection, case: Case, work: Option<Work>, outc
 
     let rolled_back =
         conn.exchanges.iter().position(|exchange| matches!(exchange, Exchange::RollBack { succeeded: true }));
-    if let Outcome::Ran(Some(NamedLockError::TransactionLeftOpen { .. })) = outcome {
+    if let Outcome::Ran(Some(NamedLockError::TransactionLeftOpen { depth: Some(0), .. })) = outcome {
+        // A raw transaction is found by a release statement, which then releases nothing and precedes the rollback.
+        assert!(rolled_back.is_some(), "{}", context());
+    } else if let Outcome::Ran(Some(NamedLockError::TransactionLeftOpen { .. })) = outcome {
         // A turnstile is released before the closure runs.
         let is_turnstile = |name: &str| case.slots.is_some() && name == case.names[0];
         let released = conn

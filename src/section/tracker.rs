@@ -1,27 +1,27 @@
 //! Tracks which locks a session holds for a section, and therefore must release.
 
-use std::{
-    panic::AssertUnwindSafe,
-    sync::{Arc, atomic::AtomicBool},
-    time::Duration,
-};
+use std::{panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
 use diesel::result::{Error, QueryResult};
 
-#[cfg(feature = "blocking")]
-use super::queries::held_on;
 use super::{
     kill::kill_own,
-    queries::{holds_lock, is_writable, who_holds},
+    queries::{holds_lock, is_writable},
+    raw_transaction,
 };
 #[cfg(feature = "blocking")]
-use crate::statement::holder::ServerIncarnation;
+use crate::statement::holder::{HeldOn, ServerIncarnation};
 use crate::{
     driver::{Driver, retry::query_with_retry},
     error::NamedLockError,
     name::{LockName, names::Names, slots::Slots},
     session::ConnectionId,
-    statement::{holder::LockOwnership, session::Timeouts, slots::CountHeld},
+    statement::{
+        holder::{LockOwnership, WhoHolds},
+        session::Timeouts,
+        slots::CountHeld,
+        state::{SessionState, WithState},
+    },
 };
 
 /// The locks that a session holds, or may hold, for one section.
@@ -54,15 +54,23 @@ pub(crate) struct LockTracker {
     pub(crate) idle_limit: Option<Duration>,
     /// Whether the session was told to kill itself. If so, the connection was also marked as broken.
     pub(super) killed: bool,
-    /// Whether the release also rolls back a transaction that raw SQL has begun.
+    /// The session's state, as the last request for a lock has returned it.
+    pub(super) state: Option<SessionState>,
+    /// The state in which the section began. This is `None` if the session is not checked for a
+    /// [raw transaction](super::raw_transaction).
+    pub(super) checked_start: Option<SessionState>,
+    /// Whether the release has already asked for a transaction, and has rolled back any that it found.
+    pub(super) is_transaction_resolved: bool,
+    /// Whether a release statement has found a raw transaction, which was then rolled back.
+    pub(super) found_raw_transaction: bool,
+    /// Whether the release asks for a raw transaction and rolls it back, even in a session that is not checked.
     pub(super) rolls_back_raw: bool,
     /// The server's abort of the outer transaction, if a statement of the release or of the clean-up has received it.
     /// The methods in `abort` report it. Diesel's error is not `UnwindSafe`, and without the wrapper, the public guards
     /// would not be either.
     pub(super) abort: AssertUnwindSafe<Option<Error>>,
-    /// A flag that only a leader's tracker has. While the flag is true, the locks count as lost if the server is
-    /// read-only.
-    needs_writable: Option<Arc<AtomicBool>>,
+    /// Whether the locks count as lost if the server is read-only. Only a leader's tracker sets this.
+    needs_writable: bool,
 }
 
 impl LockTracker {
@@ -79,9 +87,13 @@ impl LockTracker {
             timeouts: None,
             idle_limit: None,
             killed: false,
+            state: None,
+            checked_start: None,
+            is_transaction_resolved: false,
+            found_raw_transaction: false,
             rolls_back_raw: false,
             abort: AssertUnwindSafe(None),
-            needs_writable: None,
+            needs_writable: false,
         }
     }
 
@@ -89,7 +101,15 @@ impl LockTracker {
     #[cfg(feature = "job")]
     pub(crate) fn inside(&self) -> Self {
         let held = self.names.as_slice().len();
-        Self { session: self.session, held, borrowed: (0..held).collect(), ..Self::new(self.names.clone()) }
+        // Without autocommit, a job commits the closure's writes together with its record.
+        let checked_start = self.checked_start.filter(|start| start.autocommit);
+        Self {
+            session: self.session,
+            held,
+            borrowed: (0..held).collect(),
+            checked_start,
+            ..Self::new(self.names.clone())
+        }
     }
 
     pub(crate) fn names(&self) -> &Names {
@@ -104,9 +124,9 @@ impl LockTracker {
         &self.names.as_slice()[index]
     }
 
-    /// Makes [`still_holds`](Self::still_holds) fail if the server is read-only while `needs_writable` is true.
-    pub(crate) fn watch_for_demotion(&mut self, needs_writable: Arc<AtomicBool>) {
-        self.needs_writable = Some(needs_writable);
+    /// Makes [`still_holds`](Self::still_holds) fail if the server is read-only.
+    pub(crate) fn watch_for_demotion(&mut self) {
+        self.needs_writable = true;
     }
 
     /// Returns whether the session may be waiting for a lock on the server.
@@ -122,7 +142,7 @@ impl LockTracker {
         self.killed = true;
     }
 
-    /// Sets whether the release also rolls back a transaction that raw SQL has begun.
+    /// Sets whether the release asks for a raw transaction and rolls it back, even in a session that is not checked.
     #[cfg(feature = "job")]
     pub(crate) fn set_rolls_back_raw(&mut self, rolls_back: bool) {
         self.rolls_back_raw = rolls_back;
@@ -138,34 +158,49 @@ impl LockTracker {
         self.timeouts.is_some()
     }
 
-    /// Returns whether the server confirms that this session holds every lock. On MariaDB, the session must also be
-    /// outside a transaction. If the result is `false`, call [`release`](Self::release) to find out the reason.
+    /// Returns whether the server confirms that the section's only lock can be handed off: this session holds the lock,
+    /// the server is writable, and the closure has left no transaction open. If the result is `false`, call
+    /// [`release`](Self::release) to find out the reason.
     pub(crate) async fn is_confirmed<D: Driver<C>, C>(&self, conn: &mut C) -> bool {
-        for name in self.names.as_slice() {
-            match who_holds::<D, C>(conn, name).await {
-                Ok(ownership) if self.is_confirmed_by(ownership) => {}
-                _ => return false,
-            }
+        match query_with_retry::<D, C, _>(conn, &WithState(&WhoHolds { name: self.names.first() })).await {
+            Ok((ownership, state)) => self.is_confirmed_by::<D, C>(conn, ownership, state).await,
+            Err(_) => false,
         }
-        true
     }
 
-    /// Checks the first lock as [`is_confirmed`](Self::is_confirmed) does. If the lock is confirmed, returns the
-    /// identity of the server on which it is held.
+    /// Checks the lock as [`is_confirmed`](Self::is_confirmed) does. If the lock is confirmed, returns the identity of
+    /// the server on which it is held.
     #[cfg(feature = "blocking")]
     pub(crate) async fn confirmed_on<D: Driver<C>, C>(&self, conn: &mut C) -> Option<ServerIncarnation> {
-        let (ownership, server) = held_on::<D, C>(conn, self.names.first()).await.ok()?;
-        self.is_confirmed_by(ownership).then_some(server)
+        let found = query_with_retry::<D, C, _>(conn, &WithState(&HeldOn::new(self.names.first()))).await;
+        let ((ownership, server), state) = found.ok()?;
+        self.is_confirmed_by::<D, C>(conn, ownership, state).await.then_some(server)
     }
 
-    fn is_confirmed_by(&self, ownership: LockOwnership) -> bool {
-        ownership.own_session == self.session && ownership.is_own_session() && ownership.in_transaction != Some(true)
+    async fn is_confirmed_by<D: Driver<C>, C>(
+        &self,
+        conn: &mut C,
+        ownership: LockOwnership,
+        state: SessionState,
+    ) -> bool {
+        let is_held = ownership.own_session == self.session && ownership.is_own_session();
+        if !is_held || state.is_read_only || ownership.in_transaction == Some(true) {
+            return false;
+        }
+        let Some(start) = self.checked_start else { return true };
+        let is_clean = (state.autocommit, state.chains_commits) == (start.autocommit, false)
+            && raw_transaction::is_open::<D, C>(conn, state).await == Ok(false);
+        if is_clean {
+            // With group confirmation, the next hand-offs rely on the hook, also on MariaDB.
+            raw_transaction::watch_from_now::<D, C>(conn, state);
+        }
+        is_clean
     }
 
     /// Returns whether this session holds every lock, whatever its `pseudo_thread_id`.
     pub(crate) async fn still_holds<D: Driver<C>, C>(&self, conn: &mut C) -> QueryResult<bool> {
-        if let Some(is_required) = &self.needs_writable {
-            is_writable::<D, C>(conn, is_required, true).await?;
+        if self.needs_writable && !is_writable::<D, C>(conn, true).await? {
+            return Err(Error::QueryBuilderError("the server is read-only".into()));
         }
         let names = self.names.as_slice();
         if names.len() > 1 && query_with_retry::<D, C, _>(conn, &CountHeld { names }).await?.0 == names.len() {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::queries::holds_lock;
+use super::{queries::holds_lock, refusal::request_locks};
 use crate::{
     driver::{
         Driver,
@@ -14,6 +14,7 @@ use crate::{
     statement::{
         acquire::{GetLock, GetLockOnMysql, GetLockOrTryOnce, Response, Wait},
         session::NOT_RECORDED,
+        state::SessionState,
     },
     time::{Deadline, Timeout},
 };
@@ -22,7 +23,7 @@ use crate::{
 /// step, because only a response shows that the connection is still alive.
 const ENDLESS_WAIT_STEP: u32 = 30;
 
-/// Requests the lock, and waits for it in the server's queue.
+/// Requests the lock, and waits for it in the server's queue. Each response updates `state`.
 ///
 /// # Errors
 ///
@@ -32,12 +33,13 @@ pub(super) async fn wait_for_lock<D: Driver<C>, C>(
     name: &LockName,
     deadline: Deadline,
     wait: Timeout,
+    state: &mut Option<SessionState>,
 ) -> Result<Response, NamedLockError> {
     if !waits_in_steps::<D, C>(deadline) {
-        return wait_once::<D, C>(conn, name, deadline, wait.into()).await;
+        return wait_once::<D, C>(conn, name, deadline, wait.into(), state).await;
     }
     loop {
-        match wait_once::<D, C>(conn, name, deadline, Wait::Seconds(ENDLESS_WAIT_STEP)).await {
+        match wait_once::<D, C>(conn, name, deadline, Wait::Seconds(ENDLESS_WAIT_STEP), state).await {
             Ok(Response::Busy) => {}
             ended => return ended,
         }
@@ -53,23 +55,24 @@ async fn wait_once<D: Driver<C>, C>(
     name: &LockName,
     deadline: Deadline,
     wait: Wait,
+    state: &mut Option<SessionState>,
 ) -> Result<Response, NamedLockError> {
     let response = match wait {
         Wait::Seconds(seconds) => {
-            D::query_diagnosed(conn, &GetLock { name, seconds }).await.map(|response| (response, true))
+            request_locks::<D, C, _>(conn, &GetLock { name, seconds }, state).await.map(|response| (response, true))
         }
         // MariaDB waits for the fractional timeout. MySQL can't wait for a fraction of a second, so on MySQL this
         // statement only tries once, and a second statement below does the waiting. A free lock thus takes one round
         // trip on both servers.
         Wait::Millis(millis) => {
-            D::query_diagnosed(conn, &GetLockOrTryOnce { name, seconds: f64::from(millis) / 1000.0 }).await
+            request_locks::<D, C, _>(conn, &GetLockOrTryOnce { name, seconds: f64::from(millis) / 1000.0 }, state).await
         }
     };
     match response {
-        Ok((Response::Busy, false)) => wait_with_hint::<D, C>(conn, name, deadline).await,
+        Ok((Response::Busy, false)) => wait_with_hint::<D, C>(conn, name, deadline, state).await,
         Ok((response, _)) => Ok(response),
         Err(failed) if failed.number == Some(MYSQL_TIME_LIMIT) && deadline.waits() => {
-            resume_after_time_limit::<D, C>(conn, name, deadline, failed).await
+            resume_after_time_limit::<D, C>(conn, name, deadline, failed, state).await
         }
         Err(failed) => Err(classify_failure(name, deadline, failed)),
     }
@@ -84,10 +87,11 @@ async fn resume_after_time_limit<D: Driver<C>, C>(
     name: &LockName,
     deadline: Deadline,
     limited: Failed,
+    state: &mut Option<SessionState>,
 ) -> Result<Response, NamedLockError> {
     // The lock may have been granted just as the limit expired, so wait again only if the session does not hold it.
     match holds_lock::<D, C>(conn, name).await {
-        Ok(false) => wait_with_hint::<D, C>(conn, name, deadline).await,
+        Ok(false) => wait_with_hint::<D, C>(conn, name, deadline, state).await,
         _ => Err(classify_failure(name, deadline, limited)),
     }
 }
@@ -97,6 +101,7 @@ async fn wait_with_hint<D: Driver<C>, C>(
     conn: &mut C,
     name: &LockName,
     deadline: Deadline,
+    state: &mut Option<SessionState>,
 ) -> Result<Response, NamedLockError> {
     let millis = match deadline.remaining() {
         Timeout::After(time) => u32::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u32::MAX),
@@ -106,15 +111,17 @@ async fn wait_with_hint<D: Driver<C>, C>(
         return Ok(Response::Busy);
     }
     let seconds = if waits_in_steps::<D, C>(deadline) { ENDLESS_WAIT_STEP } else { millis / 1000 + 1 };
-    D::query_diagnosed(conn, &GetLockOnMysql { name, millis, seconds }).await.map_err(|failed| match failed.number {
-        // The limit in our hint has expired, so the wait timed out, although the lock stays in doubt. A limit of
-        // `u32::MAX` ms (49 days) stands in for any longer timeout, so its expiry does not count as a timeout.
-        Some(MYSQL_TIME_LIMIT) if millis < u32::MAX => timed_out(name.clone(), deadline),
-        Some(NOT_RECORDED) | None if deadline.has_passed() && !OutOfSync::is(&failed.error) => {
-            timed_out(name.clone(), deadline)
-        }
-        _ => classify_failure(name, deadline, failed),
-    })
+    request_locks::<D, C, _>(conn, &GetLockOnMysql { name, millis, seconds }, state).await.map_err(
+        |failed| match failed.number {
+            // The limit in our hint has expired, so the wait timed out, although the lock stays in doubt. A limit of
+            // `u32::MAX` ms (49 days) stands in for any longer timeout, so its expiry does not count as a timeout.
+            Some(MYSQL_TIME_LIMIT) if millis < u32::MAX => timed_out(name.clone(), deadline),
+            Some(NOT_RECORDED) | None if deadline.has_passed() && !OutOfSync::is(&failed.error) => {
+                timed_out(name.clone(), deadline)
+            }
+            _ => classify_failure(name, deadline, failed),
+        },
+    )
 }
 
 const MARIADB_TIME_LIMIT: i32 = 1969;

@@ -8,8 +8,9 @@
 //! the async driver wraps it in `nonce::SelectWithNonce`.
 //!
 //! `acquire` and `release` handle one lock, `several` handles a batch of locks, and `slots` handles permits. `holder`
-//! finds out who holds a lock, and `session` deals with the session itself. `backend` lets each statement work with
-//! both of Diesel's backends.
+//! finds out who holds a lock, and `session` deals with the session itself. `state` adds the session's state to
+//! another query, and `transport` finds out how the session is connected. `backend` lets each statement work with both
+//! of Diesel's backends.
 //!
 //! Some statements contain a comment of the form `/*M! … */`. MariaDB executes the text in such a comment and MySQL
 //! ignores it, so one statement can behave differently on the two servers.
@@ -24,6 +25,8 @@ pub(crate) mod release;
 pub(crate) mod session;
 pub(crate) mod several;
 pub(crate) mod slots;
+pub(crate) mod state;
+pub(crate) mod transport;
 
 use std::time::Duration;
 

@@ -19,7 +19,8 @@ pub(crate) enum Response {
     HeldAgain,
     /// The session did not hold the lock.
     NotHeld,
-    /// `CONNECTION_ID()` did not return the expected id, so nothing was released.
+    /// `CONNECTION_ID()` did not return the expected id, or [`OutsideTransaction`] found a transaction. Nothing was
+    /// released.
     OtherSession,
 }
 
@@ -32,11 +33,41 @@ pub(crate) struct ReleaseLock<'a> {
     pub(crate) seen_as: ConnectionId,
 }
 
+/// Like [`ReleaseLock`], but on MariaDB, releases nothing while a transaction is open.
+pub(crate) struct OutsideTransaction<'a>(pub(crate) &'a ReleaseLock<'a>);
+
+/// Pushes the beginning of an `IF` whose first branch may release locks.
+pub(super) fn push_condition<'b, DB: NamedLockBackend>(
+    out: &mut AstPass<'_, 'b, DB>,
+    session: &'b u64,
+    is_outside_transaction: bool,
+) -> QueryResult<()> {
+    out.push_sql("IF(CONNECTION_ID() = ");
+    DB::bind::<Unsigned<BigInt>, _>(out, session)?;
+    out.push_sql(if is_outside_transaction { " /*M! AND NOT @@in_transaction */, " } else { ", " });
+    Ok(())
+}
+
 impl<DB: NamedLockBackend> QueryFragment<DB> for ReleaseLock<'_> {
-    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
-        out.push_sql("IF(CONNECTION_ID() = ");
-        DB::bind::<Unsigned<BigInt>, _>(&mut out, &self.session)?;
-        out.push_sql(", RELEASE_LOCK(");
+    fn walk_ast<'b>(&'b self, out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
+        self.push(out, false)
+    }
+}
+
+impl<DB: NamedLockBackend> QueryFragment<DB> for OutsideTransaction<'_> {
+    fn walk_ast<'b>(&'b self, out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
+        self.0.push(out, true)
+    }
+}
+
+impl ReleaseLock<'_> {
+    fn push<'b, DB: NamedLockBackend>(
+        &'b self,
+        mut out: AstPass<'_, 'b, DB>,
+        is_outside_transaction: bool,
+    ) -> QueryResult<()> {
+        push_condition(&mut out, &self.session, is_outside_transaction)?;
+        out.push_sql("RELEASE_LOCK(");
         push_name(&mut out, self.name)?;
         out.push_sql("), 2) result, IS_USED_LOCK(");
         push_name(&mut out, self.name)?;
@@ -49,7 +80,20 @@ impl Query for ReleaseLock<'_> {
     type SqlType = (Nullable<Integer>, Nullable<Unsigned<BigInt>>);
 }
 
-cached!(ReleaseLock<'_> => ReleaseLock<'static>);
+impl Query for OutsideTransaction<'_> {
+    type SqlType = <ReleaseLock<'static> as Query>::SqlType;
+}
+
+cached!(ReleaseLock<'_> => ReleaseLock<'static>, OutsideTransaction<'_> => OutsideTransaction<'static>);
+
+impl Statement for OutsideTransaction<'_> {
+    type Row = <ReleaseLock<'static> as Statement>::Row;
+    type Response = Response;
+
+    fn read(&self, row: Self::Row) -> Response {
+        self.0.read(row)
+    }
+}
 
 impl Statement for ReleaseLock<'_> {
     type Row = (Option<i32>, Option<u64>);

@@ -298,16 +298,15 @@ pub(crate) struct Leftovers {
 /// The last column is always 0 on MySQL. On MariaDB, it is 1 outside a transaction and 2 inside one.
 pub(crate) struct ReleaseAllLocks;
 
-/// Detects an open transaction on MySQL. The statement fails with error 1568 if a transaction is open (MySQL manual,
-/// "SET TRANSACTION Statement").
+/// Detects an open transaction on MySQL, which refuses to set `session_track_gtids` inside one.
 ///
-/// Outside a transaction, the statement has no effect. It sets the isolation level of the next transaction to the
-/// session's level, which that transaction would use anyway.
+/// Outside a transaction, the statement has no effect, because the variable keeps its value. Setting the next
+/// transaction's isolation level would fail in the same way, but would undo the application's `SET TRANSACTION`.
 #[derive(Clone, Copy)]
 pub(crate) struct FailInTransaction;
 
 /// The error number with which [`FailInTransaction`] fails inside a transaction.
-pub(crate) const IN_TRANSACTION: i32 = 1568;
+pub(crate) const IN_TRANSACTION: i32 = 1766;
 
 impl<DB: NamedLockBackend> QueryFragment<DB> for ReleaseAllLocks {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
@@ -319,7 +318,7 @@ impl<DB: NamedLockBackend> QueryFragment<DB> for ReleaseAllLocks {
 
 impl<DB: NamedLockBackend> QueryFragment<DB> for FailInTransaction {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
-        out.push_sql("SET @@transaction_isolation = @@SESSION.transaction_isolation");
+        out.push_sql("SET SESSION session_track_gtids = @@SESSION.session_track_gtids");
         Ok(())
     }
 }
@@ -344,6 +343,9 @@ impl Statement for ReleaseAllLocks {
 /// Rolls back the open transaction. The options override `completion_type`, which could make a bare `ROLLBACK` begin
 /// another transaction or end the session. The crate sends this statement as text.
 pub(crate) const ROLLBACK: &str = "ROLLBACK AND NO CHAIN NO RELEASE";
+
+/// Switches autocommit on, which commits any open transaction.
+pub(crate) const AUTOCOMMIT_ON: &str = "SET SESSION autocommit = 1";
 
 /// Two statements that store the number of errors and the first error's code in session variables. The count is needed
 /// because the second statement leaves its variable unchanged if the server recorded no error.

@@ -90,6 +90,8 @@ impl Statement for GetLocks<'_> {
 pub(crate) struct ReleaseLocks<'a> {
     pub(crate) names: &'a [LockName],
     pub(crate) session: u64,
+    /// Whether MariaDB releases nothing while a transaction is open.
+    pub(crate) is_outside_transaction: bool,
 }
 
 const OTHER_SESSION: i64 = -1;
@@ -115,9 +117,7 @@ impl ReleaseLocks<'_> {
 
 impl<DB: NamedLockBackend> QueryFragment<DB> for ReleaseLocks<'_> {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
-        out.push_sql("IF(CONNECTION_ID() = ");
-        DB::bind::<Unsigned<BigInt>, _>(&mut out, &self.session)?;
-        out.push_sql(", ");
+        release::push_condition(&mut out, &self.session, self.is_outside_transaction)?;
         self.push_bits(&mut out, ["COALESCE(RELEASE_LOCK(", "), 0)"])?;
         out.push_sql(&format!(", {OTHER_SESSION}), "));
         self.push_bits(&mut out, ["(IS_USED_LOCK(", ") <=> CONNECTION_ID())"])

@@ -125,7 +125,7 @@ where
 }
 
 #[test]
-fn the_next_user_commits_the_write_of_a_failed_procedure_unless_the_pool_cleans_its_sessions() {
+fn the_next_user_commits_the_write_of_a_failed_procedure_unless_a_section_or_the_pool_cleans_up() {
     fn with_diesel_alone(conn: &mut DbConnection, call: &str) -> QueryResult<()> {
         sql_query(call).execute(conn).map(drop)
     }
@@ -134,8 +134,9 @@ fn the_next_user_commits_the_write_of_a_failed_procedure_unless_the_pool_cleans_
         conn.with_named_lock(unique_name("procedure"), AMPLE_TIME, |conn| with_diesel_alone(conn, call))
     }
 
+    assert_eq!(rows_after_a_failed_procedure(&pool_of_one(), with_diesel_alone), Some(1));
+    assert_eq!(rows_after_a_failed_procedure(&pool_of_one(), in_a_section), Some(0));
     for call in [with_diesel_alone, in_a_section] {
-        assert_eq!(rows_after_a_failed_procedure(&pool_of_one(), call), Some(1));
         assert_eq!(rows_after_a_failed_procedure(&clean_pool(), call), Some(0));
     }
 }

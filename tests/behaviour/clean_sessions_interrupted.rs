@@ -43,7 +43,7 @@ fn rollbacks(conn: &mut CleanConnection) -> i64 {
 
 /// The SQL fragments that select which statements to interrupt. The empty fragment matches every statement. The other
 /// fragment matches the statement with which the crate detects an open transaction on MySQL.
-const STATEMENTS: [&str; 2] = ["", "SET @@transaction_isolation"];
+const STATEMENTS: [&str; 2] = ["", "SET SESSION session_track_gtids"];
 
 fn for_each_interruption(test: impl Fn(u32, &str)) {
     for sql in &STATEMENTS[..if is_mysql() { 2 } else { 1 }] {

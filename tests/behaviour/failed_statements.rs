@@ -344,7 +344,9 @@ fn a_failed_statement_adds_three_round_trips_and_clears_the_cache() {
     let (mut conn, lock) = (connect(), lock());
     let succeed = |conn: &mut DbConnection| assert_eq!(lock.run(conn, succeeding_query), Ok(1.0));
     let fail = |conn: &mut DbConnection| assert!(lock.run(conn, failing_query).is_err());
-    let uncached = round_trips_of(&mut conn, succeed);
+    // The first section clears the cache after its acquire, and on MySQL also tests for a transaction.
+    let first = round_trips_of(&mut conn, succeed);
+    let uncached = if is_mysql() { (first.0 - 4, first.1 - 1) } else { first };
     warm_up(|| succeed(&mut conn));
     assert_eq!(round_trips_of(&mut conn, fail), (3 + 2, 1));
     assert_eq!(round_trips_of(&mut conn, succeed), uncached);
@@ -396,7 +398,8 @@ fn an_application_hook_is_kept_and_makes_every_error_clear_the_cache() {
             assert_eq!(SEEN_FAILURES.take(), 1);
             assert_eq!(lock.run(&mut conn, succeeding_query), Ok(1.0));
             let fail = |conn: &mut DbConnection| assert_eq!(lock.run(conn, |_| Err::<(), _>(NotFound)), Err(NotFound));
-            assert_eq!(round_trips_of(&mut conn, fail), (2 + 2, 1));
+            // On MySQL, such a connection is also tested for a raw transaction before and after the closure.
+            assert_eq!(round_trips_of(&mut conn, fail), (2 + 2 + 2 * i64::from(is_mysql()), 1));
         }
     });
 }

@@ -143,10 +143,15 @@ fn round_trips_of_ten_sections(conn: &mut DbConnection) -> (i64, i64) {
     cold_round_trips_of(conn, |conn| (0..10).for_each(|_| run_empty_section(&lock, conn).unwrap()))
 }
 
+/// Adds the cost of MySQL's first test for a raw transaction, which is one batch and one prepared statement.
+fn with_first_test((executed, prepared): (i64, i64)) -> (i64, i64) {
+    if is_mysql() { (executed + 4, prepared + 1) } else { (executed, prepared) }
+}
+
 #[test]
 fn an_enabled_cache_stays_enabled_and_clearing_it_executes_no_statement() {
     let mut conn = connect_and_fail();
-    assert_eq!(round_trips_of_ten_sections(&mut conn), (20, 3));
+    assert_eq!(round_trips_of_ten_sections(&mut conn), with_first_test((20, 3)));
     assert_eq!(round_trips_of_ten_sections(&mut conn), (20, 0));
 }
 
@@ -154,7 +159,7 @@ fn an_enabled_cache_stays_enabled_and_clearing_it_executes_no_statement() {
 fn a_disabled_cache_stays_disabled() {
     let mut conn = connect_and_fail();
     conn.set_prepared_statement_cache_size(CacheSize::Disabled);
-    assert_eq!(round_trips_of_ten_sections(&mut conn), (20, 20));
+    assert_eq!(round_trips_of_ten_sections(&mut conn), with_first_test((20, 20)));
 }
 
 #[test]

@@ -29,6 +29,7 @@ mod lost;
 mod names;
 mod pitfalls_of_peers;
 mod prepared_transactions;
+mod raw_transactions;
 mod reentrant_in_transaction;
 mod refused_commits;
 mod session_settings;

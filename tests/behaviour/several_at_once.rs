@@ -89,6 +89,8 @@ fn only_the_earlier_locks_are_held_while_waiting_for_a_busy_lock() {
         let names = names(12);
         let mut elsewhere = hold_elsewhere(&names[busy]);
         let mut conn = connect();
+        // A connection's first section sends more statements.
+        lock(&[unique_name("first")]).run(&mut conn, |_| Outcome::Ok(())).unwrap();
         let own_id = id(&mut conn);
         let statements = thread::scope(|scope| {
             let section = scope.spawn(|| {

@@ -157,6 +157,8 @@ fn stored_after_interrupted_kill(times: u32) -> i64 {
     let table = Unfinished::on(shared_node());
     let proxy = InterruptingProxy::to(&table.url);
     let locks = NamedLockPool::new(pool_at(proxy.url()));
+    // The release leaves the raw transaction of such a session open, so that only the kill can end it.
+    locks.pool().get().unwrap().batch_execute("SET completion_type = 'CHAIN'").unwrap();
     proxy.interrupt(times, KILL_BY_ROLLBACK);
     assert_panics(|| {
         locks.with_named_lock(unique_name("storm"), AMPLE_TIME, |conn| write_and_panic(conn, "BEGIN", &table))

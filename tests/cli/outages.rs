@@ -198,7 +198,7 @@ fn runs_and_leaders_work_on_a_server_without_innodb() {
         assert_eq!((ran.status, &*ran.stdout, &*ran.stderr), (0, "ran\n", ""), "{option}");
     }
     let url = server.url().to_owned();
-    let election = LeaderElection::new("x", move || DbConnection::establish(&url)).unwrap().require_writable();
+    let election = LeaderElection::new("x", move || DbConnection::establish(&url)).unwrap();
     election.campaign(AMPLE_TIME).unwrap().resign().unwrap();
 }
 

@@ -20,6 +20,8 @@ fn a_token_is_issued_although_its_statements_are_interrupted_repeatedly() {
     let (database, name) = (database_with_fences(), unique_name("interrupted"));
     let proxy = InterruptingProxy::to(&database.tcp_url());
     let mut conn = DbConnection::establish(proxy.url()).unwrap();
+    // Only a session without autocommit sends a `COMMIT`.
+    diesel::connection::SimpleConnection::batch_execute(&mut conn, "SET autocommit = 0").unwrap();
     let mut last = 0;
     for (statement, times) in STATEMENTS.iter().flat_map(|statement| [1, 2, 9].map(|times| (statement, times))) {
         proxy.interrupt(times, statement);

@@ -94,6 +94,8 @@ async fn a_token_is_issued_although_its_statements_are_interrupted_repeatedly() 
     let (database, name) = (database_with_fences(), unique_name("interrupted"));
     let proxy = InterruptingProxy::to(&database.tcp_url());
     let mut conn = connect_to(proxy.url()).await;
+    // Only a session without autocommit sends a `COMMIT`.
+    diesel_async::SimpleAsyncConnection::batch_execute(&mut conn, "SET autocommit = 0").await.unwrap();
     let mut last = token(&mut conn, &name).await.unwrap();
     for (statement, times) in
         ["COMMIT", "INSERT INTO named_lock_fences", "LAST_INSERT_ID()"].iter().flat_map(|it| [1, 2, 9].map(|n| (it, n)))

@@ -9,7 +9,8 @@ use testkit::{backend::DbConnection, common::*};
 
 use crate::fixture::*;
 
-const TRANSACTION_STARTS: [&str; 3] = ["SET autocommit = 0", "BEGIN", "SET completion_type = 'CHAIN', autocommit = 0"];
+const TRANSACTION_STARTS: [&str; 3] =
+    ["SET autocommit = 0", "SET autocommit = 0; BEGIN", "SET completion_type = 'CHAIN', autocommit = 0"];
 
 #[test]
 fn tokens_go_up_in_sessions_without_autocommit() {
@@ -31,7 +32,7 @@ fn tokens_go_up_on_a_server_without_autocommit() {
 }
 
 #[test]
-fn a_token_is_committed_before_the_work_even_if_raw_sql_has_begun_a_transaction() {
+fn a_token_is_committed_before_the_work_in_a_session_without_autocommit() {
     let database = database_with_fences();
     for begun in TRANSACTION_STARTS {
         let (mut conn, name) = (database.connect(), unique_name("begun"));

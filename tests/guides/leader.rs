@@ -3,6 +3,7 @@
 use diesel::connection::SimpleConnection;
 use diesel_named_lock::migration::{MIGRATIONS, MigrationExt};
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
+use testkit::nonblocking::polling::async_driver_url;
 use testkit::{
     child::{self, Child},
     clusters::{connect_to, signal, start},
@@ -45,7 +46,7 @@ async fn spawned_candidates_keep_one_leader_after_its_task_ends_and_after_a_serv
     // Use a private server, because the other test uses the same lock name on the shared server.
     let mut server = start(&[]);
     let callers = || async_leader::CALLERS.lock().unwrap().clone();
-    let hosts = [(); 3].map(|()| tokio::spawn(async_leader::schedule(server.tcp_url().to_owned())));
+    let hosts = [(); 3].map(|()| tokio::spawn(async_leader::schedule(async_driver_url(server.tcp_url()))));
     until("two calls", || callers().len() >= 2).await;
     let first = callers()[0];
     assert!(callers().iter().all(|caller| *caller == first));

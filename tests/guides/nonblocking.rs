@@ -17,6 +17,7 @@ use diesel_named_lock::{
     migration::{MIGRATIONS, MigrationExt},
     nonblocking::{job::SingletonJob, pool::NamedLockPool},
 };
+use testkit::nonblocking::polling::async_driver_url;
 use testkit::{
     backend::AsyncDbConnection,
     common::{AMPLE_TIME, hold_elsewhere, holder},
@@ -29,7 +30,7 @@ use tokio::{runtime::Runtime, sync::oneshot, time::timeout};
 use crate::copied::{async_helper::with_stock, handler::sell, payment::pay};
 
 async fn locks(database: &Database) -> NamedLockPool<Pool<AsyncDbConnection>> {
-    NamedLockPool::new(Pool::builder().build(Manager::new(database.tcp_url())).await.unwrap())
+    NamedLockPool::new(Pool::builder().build(Manager::new(async_driver_url(&database.tcp_url()))).await.unwrap())
 }
 
 /// This test covers two recipes, because both use the lock `shop:stock` and so can't be tested in parallel.

@@ -35,7 +35,8 @@ fn documented() -> Vec<String> {
     let name = between("stands for", ".").trim().trim_matches('`');
     let block = between("```sql\n", ";\n```").replace(":name", name);
     let words = block.lines().filter(|line| !line.starts_with("--")).flat_map(str::split_whitespace);
-    Vec::from_iter(words).join(" ").split("; ").map(String::from).collect()
+    let condition = if is_mysql() { "= ?," } else { "= ? /*M! AND NOT @@in_transaction */," };
+    Vec::from_iter(words).join(" ").replace("= ?,", condition).split("; ").map(String::from).collect()
 }
 
 #[test]
@@ -43,7 +44,8 @@ fn a_section_sends_the_documented_statements() {
     let (mut conn, (record, sent)) = (connect(), recorder());
     conn.set_instrumentation(record);
     NamedLock::new(unique_name("sql")).unwrap().run(&mut conn, |_| QueryResult::Ok(())).unwrap();
-    assert_eq!(Vec::from_iter(sent.try_iter()), documented());
+    // With the recorder as its hook, a connection to MySQL is also tested for a raw transaction.
+    assert_eq!(Vec::from_iter(sent.try_iter().filter(|query| !query.contains("session_track_gtids"))), documented());
 }
 
 #[tokio::test]
@@ -55,7 +57,10 @@ async fn an_async_section_adds_only_the_nonce() {
         .run(&mut conn, async |_| QueryResult::Ok(()))
         .await
         .unwrap();
-    let without_nonce = sent.try_iter().map(|query| format!("SELECT {}", query.split_once(") nonce, ").unwrap().1));
+    let without_nonce = sent
+        .try_iter()
+        .filter(|query| query.contains("_LOCK("))
+        .map(|query| format!("SELECT {}", query.split_once(") nonce, ").unwrap().1));
     assert_eq!(Vec::from_iter(without_nonce), documented());
 }
 

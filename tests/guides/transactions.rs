@@ -1,14 +1,11 @@
 //! Tests what the guides say about which writes are committed.
 
-use std::thread;
-
 use diesel::{connection::SimpleConnection, prelude::*, result::Error::NotFound};
 use diesel_named_lock::{
     NamedLock,
     NamedLockError::{self, Database as Sql, Lost, Timeout},
     job::SingletonJob,
     migration::{MIGRATIONS, MigrationExt},
-    pool::NamedLockPool,
 };
 use testkit::{
     backend::DbConnection,
@@ -18,10 +15,7 @@ use testkit::{
     interrupting::InterruptingProxy,
 };
 
-use crate::copied::{
-    clean_pool,
-    committed::{Failure::*, run_and_classify},
-};
+use crate::copied::committed::{Failure::*, run_and_classify};
 
 fn database_and_lock() -> (Database, NamedLock) {
     let database = database();
@@ -113,22 +107,4 @@ fn without_autocommit_a_failed_job_rolls_back_only_uncommitted_writes_and_only_w
     assert_eq!(rows_left_by(job().once_for(1), |conn| insert(conn).and_then(|()| conn.transaction(insert))), 2);
     assert_eq!(rows_left_by(job(), insert), 1);
     assert_eq!(rows_left_by(job(), |conn| conn.transaction(|conn| insert(conn).and(Err(NotFound)))), 0);
-}
-
-#[test]
-fn the_clean_pool_keeps_the_write_of_a_section_that_queued_behind_a_leak() {
-    let (database, lock) = database_and_lock();
-    let recipe = clean_pool::locks(&database.url).unwrap();
-    let with_hand_offs = NamedLockPool::builder(recipe.pool().clone()).max_hand_off_time(NEVER).build();
-    for (locks, rows) in [(with_hand_offs, 0), (recipe, 1)] {
-        thread::scope(|scope| {
-            let leaked = locks.run(&lock, |conn| {
-                scope.spawn(|| locks.run(&lock, |conn| insert(conn)).unwrap());
-                wait_until("the writer to be queued", || locks.waiting(&lock.names()[0]) == 1);
-                conn.batch_execute("SET autocommit = 0")
-            });
-            leaked.unwrap();
-        });
-        assert_eq!(committed_rows(&database), rows);
-    }
 }

@@ -102,6 +102,8 @@ fn a_key_recorded_without_flags_does_not_change_when_the_period_is_due() {
         assert_eq!(assert_runs(&daily, &mut conn).attempt, 1);
         record_unflagged_run(&job, &mut conn, day * DAY + 2 * HOUR, "fails", false);
         let done = not_before(time(DAY + day * DAY));
+        // The first call after setting the clock may test for a raw transaction.
+        assert_eq!(run(&daily, &mut conn).unwrap(), done);
         assert_eq!(count_round_trips(&mut conn, |conn| assert_eq!(run(&daily, conn).unwrap(), done)), 3);
         assert_eq!(database.health(&job), (Some(success), 0));
         assert_eq!(read_ledger(&mut conn).unwrap()[0].status, database.status(&daily));

@@ -96,7 +96,7 @@ fn status_takes_three_round_trips_for_a_running_job_and_six_for_an_abandoned_one
 fn a_lock_per_key_adds_five_round_trips_to_a_run_and_none_if_it_is_not_due() {
     let database = database_with_ledger();
     let (mut conn, job) = (database.connect(), job("cost_keys").lock_per_key());
-    let costs =
-        [1, 2, 2].map(|key| count_round_trips(&mut conn, |conn| drop(run(&job.clone().once_for(key), conn).unwrap())));
-    assert_eq!(costs[1..], [18, 3]);
+    let costs = [0, 1, 2, 2]
+        .map(|key| count_round_trips(&mut conn, |conn| drop(run(&job.clone().once_for(key), conn).unwrap())));
+    assert_eq!(costs[2..], [18, 3]);
 }

@@ -220,6 +220,7 @@ fn an_update_of_the_ledger_that_is_interrupted_without_an_error_is_repeated() {
 fn a_run_returns_not_recorded_if_every_attempt_to_commit_is_interrupted() {
     let database = database_with_ledger();
     let ((proxy, mut conn), job) = (connect_through_proxy(&database), job("uncommitted").once_for(1));
+    conn.batch_execute("SET autocommit = 0").unwrap();
     let outcome = job.run(&mut conn, |conn| {
         proxy.interrupt(u32::MAX, "COMMIT AND");
         Ok::<_, JobError>(conn.batch_execute("BEGIN")?)

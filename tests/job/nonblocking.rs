@@ -119,6 +119,7 @@ async fn the_closures_error_is_returned_unchanged_and_its_uncommitted_writes_are
     let (database, job) = (database_with_ledger(), hourly("error"));
     let mut conn = connect_to(&database.tcp_url()).await;
     conn.batch_execute("CREATE TABLE written (id INT)").await.unwrap();
+    conn.batch_execute("SET autocommit = 0").await.unwrap();
     let work = async |conn: &mut AsyncDbConnection, outcome| {
         for statement in ["BEGIN", "INSERT INTO written VALUES (1)"] {
             conn.batch_execute(statement).await.unwrap();
@@ -239,6 +240,7 @@ async fn uncommitted_writes_are_committed_if_the_closure_succeeds_and_rolled_bac
         [(false, "BEGIN", 1), (false, "SET autocommit = 0", 2), (true, "BEGIN", 2), (true, "SET autocommit = 0", 2)]
     {
         let (mut conn, job) = (connect_to(&database.tcp_url()).await, hourly("left"));
+        conn.batch_execute("SET autocommit = 0").await.unwrap();
         let outcome = job.run(&mut conn, async |conn| {
             conn.batch_execute(before).await?;
             conn.batch_execute("INSERT INTO written VALUES (1)").await?;

@@ -74,7 +74,7 @@ fn a_job_that_is_not_due_is_refused_inside_a_transaction_and_does_not_commit_it(
 #[test]
 fn a_job_whose_row_was_deleted_runs_although_a_raw_transaction_still_sees_the_row() {
     let database = database_with_ledger();
-    for begin in ["BEGIN", "SET autocommit = 0"] {
+    for begin in ["SET autocommit = 0; BEGIN", "SET autocommit = 0"] {
         let (mut conn, job) = (database.connect(), finished_hourly_job(&database));
         conn.batch_execute(begin).unwrap();
         let rows = format!("SELECT COUNT(*) AS number FROM named_lock_ledger WHERE job = '{}'", job.name());

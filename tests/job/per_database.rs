@@ -64,6 +64,8 @@ fn each_killed_run_counts_once_and_a_call_that_is_not_due_takes_three_round_trip
             assert_eq!([&job, &whole].map(|job| database.status(job).failures), [failures; 2]);
         }
         assert_runs(&job, &mut conn);
+        // The connection's first section has cleared the statement cache.
+        let _ = run(&job, &mut conn).unwrap();
         assert_eq!(
             count_round_trips(&mut conn, |conn| assert!(matches!(run(&job, conn), Ok(JobOutcome::NotDue { .. })))),
             3

@@ -293,6 +293,8 @@ fn a_period_that_is_done_takes_no_lock() {
     set_clock(&mut conn, HOUR);
     assert_runs(&job, &mut conn);
     let _held = hold_elsewhere(job.name().as_str());
+    // The connection's first section has cleared the statement cache.
+    let _ = run(&job, &mut conn).unwrap();
     assert_eq!(
         count_round_trips(&mut conn, |conn| assert_eq!(run(&job, conn).unwrap(), not_before(time(2 * HOUR)))),
         3

@@ -81,8 +81,8 @@ fn a_failure_is_recorded_even_if_the_sessions_character_set_cannot_encode_its_te
 #[test]
 fn another_sessions_run_is_seen_despite_the_older_snapshot_of_a_raw_transaction() {
     let database = database_with_ledger();
-    let newer_rows_are_errors = "SET /*M!100618 innodb_snapshot_isolation = 1, */ @unused = 1; BEGIN";
-    for begin in ["BEGIN", "SET autocommit = 0", newer_rows_are_errors] {
+    let newer_rows_are_errors = "SET /*M!100618 innodb_snapshot_isolation = 1, */ autocommit = 0; BEGIN";
+    for begin in ["SET autocommit = 0; BEGIN", "SET autocommit = 0", newer_rows_are_errors] {
         if begin == newer_rows_are_errors && is_mysql() {
             continue;
         }

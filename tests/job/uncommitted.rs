@@ -75,7 +75,7 @@ fn uncommitted_writes_of_a_successful_closure_are_committed_with_the_end_of_the_
     let database = database_with_ledger();
     create_table(&database);
     for (runs, before) in [(1, "BEGIN"), (2, "SET autocommit = 0")] {
-        let (mut conn, job) = (database.connect(), job("left").at_most_every(HOUR));
+        let (mut conn, job) = (connect_without_autocommit(&database), job("left").at_most_every(HOUR));
         let outcome = job.run(&mut conn, |conn| {
             conn.batch_execute(before)?;
             conn.batch_execute("INSERT INTO written VALUES (1)")?;
@@ -142,7 +142,7 @@ fn uncommitted_writes_are_rolled_back_if_the_end_of_the_run_cannot_be_recorded()
     create_table(&database);
     for succeeds in [true, false] {
         let (mut conn, mut other, job) = (pool.get().unwrap(), database.connect(), job("locked").at_most_every(HOUR));
-        conn.batch_execute("SET SESSION innodb_lock_wait_timeout = 1").unwrap();
+        conn.batch_execute("SET SESSION innodb_lock_wait_timeout = 1, autocommit = 0").unwrap();
         let outcome = job.run(&mut conn, |conn| {
             conn.batch_execute("BEGIN").and_then(|()| conn.batch_execute("INSERT INTO written VALUES (1)"))?;
             other.batch_execute("BEGIN; UPDATE named_lock_ledger SET host = 'x'")?;
@@ -206,6 +206,7 @@ fn a_commit_before_the_job_that_fails_is_an_error_even_if_the_job_is_not_due() {
     let connect = || DbConnection::establish(server.url()).expect("a connection");
     let (mut conn, mut backup, job) = (connect(), connect(), job("not_committed").at_most_every(HOUR));
     conn.batch_execute(UP).and_then(|()| conn.batch_execute("CREATE TABLE written (id INT)")).unwrap();
+    conn.batch_execute("SET autocommit = 0").unwrap();
     assert_eq!(run(&job, &mut conn).unwrap(), RAN);
     conn.batch_execute("SET SESSION lock_wait_timeout = 1").unwrap();
     conn.batch_execute("BEGIN").and_then(|()| conn.batch_execute("INSERT INTO written VALUES (1)")).unwrap();
@@ -215,10 +216,10 @@ fn a_commit_before_the_job_that_fails_is_an_error_even_if_the_job_is_not_due() {
 }
 
 #[test]
-fn an_open_raw_transaction_is_committed_before_the_closure_starts() {
+fn without_autocommit_an_open_transaction_is_committed_before_the_closure_starts() {
     let (database, job) = (database_with_ledger(), job("before").at_most_every(HOUR));
     create_table(&database);
-    let mut conn = database.connect();
+    let mut conn = connect_without_autocommit(&database);
     conn.batch_execute("BEGIN").and_then(|()| conn.batch_execute("INSERT INTO written VALUES (1)")).unwrap();
     let outcome = job.run(&mut conn, |_| Ok::<_, JobError>((committed_rows(&database), database.status(&job).state)));
     assert_eq!(outcome.unwrap(), JobOutcome::Ran((Some(1), JobState::Running)));
@@ -254,6 +255,7 @@ fn after_a_commit_is_killed_during_a_backup_the_outcome_matches_the_stored_rows(
             "BACKUP STAGE END",
         ),
     };
+    conn.batch_execute("SET autocommit = 0").unwrap();
     let (own, job) = (id(&mut conn), job("backup").at_most_every(HOUR));
     let outcome = thread::scope(|scope| {
         job.run(&mut conn, |conn| {
@@ -303,11 +305,15 @@ fn a_deadlock_at_the_end_of_a_job_is_also_noticed_on_an_async_wrapper() {
     let database = database_with_ledger();
     assert_deadlock_returns_not_recorded(
         &database,
-        &mut AsyncConnectionWrapper::<AsyncDbConnection>::establish(&database.tcp_url()).unwrap(),
+        &mut AsyncConnectionWrapper::<AsyncDbConnection>::establish(&testkit::nonblocking::polling::async_driver_url(
+            &database.tcp_url(),
+        ))
+        .unwrap(),
     );
 }
 
 fn assert_deadlock_returns_not_recorded<C: NamedLockConnection<Db>>(database: &Database, conn: &mut C) {
+    conn.batch_execute("SET autocommit = 0").unwrap();
     let job = job("deadlock").at_most_every(HOUR);
     create_table(database);
     let mut other = database.connect();
@@ -345,6 +351,10 @@ fn a_closure_that_leaves_its_session_unable_to_write_the_ledger_gets_not_recorde
         "SET SESSION pseudo_thread_id = 4000000000",
     ] {
         let (mut conn, job) = (database.connect(), job("left").at_most_every(HOUR));
+        if left.contains("START") || left.contains("BEGIN") {
+            // With autocommit, the job would roll the transaction back instead of recording its end in it.
+            conn.batch_execute("SET autocommit = 0").unwrap();
+        }
         let outcome = job.run(&mut conn, |conn| Ok::<_, JobError>(conn.batch_execute(left)?));
         drop(conn);
         assert!(matches!(outcome, Err(JobError::NotRecorded { .. })), "{left}: {outcome:?}");

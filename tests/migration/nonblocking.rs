@@ -7,6 +7,7 @@ use diesel_async::{async_connection_wrapper::AsyncConnectionWrapper, pooled_conn
 use diesel_migrations::{FileBasedMigrations, MigrationHarness};
 use diesel_named_lock::migration::{MigrationError, MigrationExt, database_lock};
 use tempfile::TempDir;
+use testkit::nonblocking::polling::async_driver_url;
 use testkit::{
     backend::AsyncDbConnection,
     common::{AMPLE_TIME, assert_free, assert_free_soon},
@@ -26,7 +27,7 @@ fn migrations(all: &[(&str, &str)]) -> TempDir {
 }
 
 pub fn wrapper(url: &str) -> AsyncConnectionWrapper<AsyncDbConnection> {
-    AsyncConnectionWrapper::establish(url).expect("a connection")
+    AsyncConnectionWrapper::establish(&async_driver_url(url)).expect("a connection")
 }
 
 async fn migrate(database: &Database, migrations: &TempDir) -> Result<usize, MigrationError> {
@@ -76,7 +77,7 @@ async fn a_failed_migration_reports_its_version_and_frees_the_lock() {
 #[tokio::test]
 async fn a_wrapped_connection_returns_to_its_pool_with_its_settings_restored() {
     let (database, migrations) = (database(), migrations(&[("1", "SET foreign_key_checks = 0")]));
-    let pool = Pool::builder().max_size(1).build(Manager::new(database.tcp_url())).await.unwrap();
+    let pool = Pool::builder().max_size(1).build(Manager::new(async_driver_url(&database.tcp_url()))).await.unwrap();
     let mut conn = AsyncConnectionWrapper::<_>::from(pool.get_owned().await.unwrap());
     let source = FileBasedMigrations::from_path(migrations.path()).unwrap();
     spawn_blocking(move || conn.run_pending_migrations_locked(source, AMPLE_TIME)).await.unwrap().unwrap();

@@ -8,6 +8,7 @@ use std::{
 
 use diesel_async::pooled_connection::deadpool::Pool;
 use diesel_named_lock::{NamedLockError, nonblocking::pool::NamedLockPool};
+use testkit::nonblocking::polling::async_driver_url;
 use testkit::{
     backend::{AsyncDbConnection, Db},
     common::{connect, get_lock, hold_elsewhere, number, process_list, unique_name},
@@ -28,7 +29,9 @@ const SECOND: Duration = Duration::from_secs(1);
 type Locks = NamedLockPool<Pool<AsyncDbConnection>, Db>;
 
 fn locks_in(database: &Database) -> Locks {
-    NamedLockPool::new(Pool::builder(Manager::new(database.tcp_url())).max_size(MAX_CLOSING + 1).build().unwrap())
+    NamedLockPool::new(
+        Pool::builder(Manager::new(async_driver_url(&database.tcp_url()))).max_size(MAX_CLOSING + 1).build().unwrap(),
+    )
 }
 
 async fn run_empty_section(locks: &Locks, name: &str, timeout: Duration) -> Result<(), NamedLockError> {

@@ -8,6 +8,7 @@ use diesel_named_lock::{
     GuardError, NamedLockError,
     nonblocking::{NamedLock, NamedLockExt, OwnedConnection},
 };
+use testkit::nonblocking::polling::async_driver_url;
 use testkit::{
     backend::Db,
     common::{
@@ -176,7 +177,7 @@ fn dropping_a_guard_outside_its_runtime_does_not_shrink_the_pool() {
     let runtime = Runtime::new().unwrap();
     let pool = runtime.block_on(async {
         let builder = Pool::builder().max_size(2).min_idle(1).connection_timeout(AMPLE_TIME);
-        builder.build(Manager::new(server().tcp_url())).await.unwrap()
+        builder.build(Manager::new(async_driver_url(server().tcp_url()))).await.unwrap()
     });
     let name = unique_name("outside");
     let guard = runtime

@@ -22,9 +22,12 @@ mod interrupted;
 mod logging;
 mod mobc;
 mod out_of_sync;
+#[cfg(feature = "bb8")]
+mod raw_transactions;
 mod reentrant_in_transaction;
 mod round_trips;
 mod sections;
+mod socket_switch;
 #[cfg(all(feature = "bb8", feature = "migrations"))]
 mod spawned;
 mod statements;

@@ -5,6 +5,7 @@ use diesel_named_lock::{
     NamedLockError,
     nonblocking::{NamedLockConnection, NamedLockExt},
 };
+use testkit::nonblocking::polling::async_driver_url;
 use testkit::{
     backend::{AsyncDbConnection, Db},
     common::{AMPLE_TIME, assert_free, assert_free_soon, holder, is_alive, server, unique_name, wait_until},
@@ -12,7 +13,10 @@ use testkit::{
 };
 
 fn mobc_of_one() -> mobc::Pool<AsyncDbConnection> {
-    mobc::Builder::new().max_open(1).get_timeout(Some(AMPLE_TIME)).build(Manager::new(server().tcp_url()))
+    mobc::Builder::new()
+        .max_open(1)
+        .get_timeout(Some(AMPLE_TIME))
+        .build(Manager::new(async_driver_url(server().tcp_url())))
 }
 
 async fn section<C: NamedLockConnection<Db>>(conn: &mut C, name: &str) -> Result<u64, NamedLockError> {

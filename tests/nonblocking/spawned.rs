@@ -22,6 +22,7 @@ use diesel_named_lock::{
         pool::{ConnectionPool, NamedLockPool},
     },
 };
+use testkit::nonblocking::polling::async_driver_url;
 use testkit::{
     backend::{AsyncDbConnection, Db},
     common::{AMPLE_TIME, NEVER, assert_free, assert_free_soon, holder, kill, unique_name},
@@ -56,7 +57,7 @@ macro_rules! spawned_test {
         #[tokio::test]
         async fn $test() {
             let database = database_with_tables();
-            let ($url, $name) = (database.tcp_url(), LockName::new(&database.name).unwrap());
+            let ($url, $name) = (async_driver_url(&database.tcp_url()), LockName::new(&database.name).unwrap());
             tokio::spawn(async move { $body }).await.unwrap();
             assert_free_soon(&database.name);
         }

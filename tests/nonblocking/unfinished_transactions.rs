@@ -41,7 +41,12 @@ async fn a_panic_in_a_lock_pools_section_stores_nothing() {
         assert!(tokio::spawn(async move { write_and_panic(&mut conn, alone).await }).await.unwrap_err().is_panic());
         assert_eq!(table.stored(), 0, "diesel-async alone, after {begin}");
 
-        let locks = NamedLockPool::new(bb8::Pool::builder().build(Manager::new(&table.url)).await.unwrap());
+        let locks = NamedLockPool::new(
+            bb8::Pool::builder()
+                .build(Manager::new(testkit::nonblocking::polling::async_driver_url(&table.url)))
+                .await
+                .unwrap(),
+        );
         let section = tokio::spawn({
             let (locks, name) = (locks.clone(), name.clone());
             async move {

@@ -23,7 +23,7 @@ use tokio::task::spawn_blocking;
 type Wrapper = AsyncConnectionWrapper<AsyncDbConnection>;
 
 fn connect() -> Wrapper {
-    Wrapper::establish(server().tcp_url()).expect("a wrapped connection")
+    Wrapper::establish(&async_driver_url(server().tcp_url())).expect("a wrapped connection")
 }
 
 #[test]
@@ -101,7 +101,7 @@ async fn connecting_panics_on_a_runtime_thread_but_a_section_works_in_spawn_bloc
 #[test]
 fn no_statement_is_cached_again_after_a_failed_statement() {
     let (database, name) = (testkit::database::database(), unique_name("no_table"));
-    let mut conn = Wrapper::establish(&database.tcp_url()).unwrap();
+    let mut conn = Wrapper::establish(&async_driver_url(&database.tcp_url())).unwrap();
     let fail = |conn: &mut Wrapper| {
         conn.with_named_lock(&name, AMPLE_TIME, |conn| diesel_named_lock::fence::next_token(conn, &name)).unwrap_err()
     };

@@ -25,6 +25,7 @@ use tokio::{
     time::sleep,
 };
 
+use testkit::nonblocking::polling::async_driver_url;
 use testkit::{
     backend::AsyncDbConnection,
     common::*,
@@ -38,7 +39,7 @@ fn runtime() -> Runtime {
 }
 
 async fn connect() -> AsyncDbConnection {
-    AsyncDbConnection::establish(server().tcp_url()).await.expect("an async connection")
+    AsyncDbConnection::establish(&async_driver_url(server().tcp_url())).await.expect("an async connection")
 }
 
 async fn id(conn: &mut AsyncDbConnection) -> u64 {
@@ -64,8 +65,9 @@ fn as_many_tasks_as_there_are_permits_run_at_once_and_no_more() {
             Ok(())
         }
         let pool = bb8::Pool::<AsyncDbConnection>::builder().max_size(6).connection_timeout(AMPLE_TIME);
-        let locks =
-            NamedLockPool::new(pool.build(AsyncDieselConnectionManager::new(server().tcp_url())).await.unwrap());
+        let locks = NamedLockPool::new(
+            pool.build(AsyncDieselConnectionManager::new(async_driver_url(server().tcp_url()))).await.unwrap(),
+        );
         let mut tasks = JoinSet::new();
         for index in 0..12 {
             let (locks, permit) = (locks.clone(), permit(&name, 3));

@@ -193,13 +193,13 @@ fn a_section_does_not_wait_for_a_guard_behind_it() {
 }
 
 #[test]
-fn a_raw_transaction_left_open_before_a_guard_fails_neither_the_section_nor_the_guard() {
+fn a_raw_transaction_left_open_before_a_guard_fails_the_section_but_not_the_guard() {
     let (locks, name) = (with_group_confirmation(pool(1)), lock_name("guard_behind_raw"));
     let (quick, guard) = before_a_guard(&locks, &name, |conn| {
         conn.batch_execute("BEGIN").unwrap();
         Ok(())
     });
-    quick.unwrap();
+    assert!(matches!(quick, Err(NamedLockError::TransactionLeftOpen { .. })), "{quick:?}");
     guard.release().unwrap();
 }
 

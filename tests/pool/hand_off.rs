@@ -6,12 +6,8 @@ use std::{
     time::Duration,
 };
 
-use diesel::{connection::SimpleConnection, prelude::*, r2d2::Pool, sql_query};
-use diesel_named_lock::{
-    LockName, NamedLock, NamedLockError,
-    permits::SharedLock,
-    pool::{CleanSessions, NamedLockPool, NamedLockPoolBuilder},
-};
+use diesel::{prelude::*, sql_query};
+use diesel_named_lock::{LockName, NamedLock, NamedLockError, permits::SharedLock, pool::NamedLockPool};
 
 use log::Level;
 use testkit::{common::*, hooks::before_statement, logged::logged};
@@ -185,83 +181,6 @@ fn a_session_killed_after_a_hand_off_fails_only_its_current_section() {
     assert!(matches!(others[1], Err(NamedLockError::Lost { .. })), "{:?}", others[1]);
     assert!(others[2].as_ref().is_ok_and(|&session| session != first), "{:?}", others[2]);
     assert_free(name.as_str());
-}
-
-/// Creates `table`, and returns the builder of a pool with `CleanSessions` that hands off its locks whenever it can.
-fn clean_pool_with_table(table: &str) -> NamedLockPoolBuilder<CleanSessions<Manager>> {
-    connect().batch_execute(&format!("CREATE TABLE {table} (a INT) ENGINE = InnoDB")).unwrap();
-    let manager = CleanSessions::new(Manager::new(server().url()));
-    let pool = Pool::builder().max_size(2).connection_timeout(AMPLE_TIME).build(manager).unwrap();
-    NamedLockPool::builder(pool).max_hand_offs(1000).max_hand_off_time(AMPLE_TIME * 10)
-}
-
-/// On MySQL, the query that confirms a hand-off can't detect an open transaction. On MariaDB, it can.
-#[test]
-fn a_transaction_begun_by_raw_sql_is_handed_off_only_on_mysql() {
-    let (name, table) = (lock_name("raw"), unique_name("raw"));
-    let locks = clean_pool_with_table(&table).build();
-    let rows = format!("SELECT COUNT(*) AS number FROM {table}");
-    let seen = thread::scope(|scope| {
-        let next = locks.with_named_lock(&name, AMPLE_TIME, |conn| {
-            let next =
-                scope.spawn(|| locks.with_named_lock(&name, AMPLE_TIME, |conn| Outcome::Ok(number(conn, &rows))));
-            wait_until("the next thread to be in line", || locks.waiting(&name) == 1);
-            conn.batch_execute("BEGIN")?;
-            sql_query(format!("INSERT INTO {table} VALUES (1)")).execute(conn)?;
-            Outcome::Ok(next)
-        });
-        next.unwrap().join().unwrap().unwrap()
-    });
-    assert_eq!(seen, Some(i64::from(is_mysql())), "rows of the transaction before");
-    assert_free(name.as_str());
-    assert_eq!(number(&mut connect(), &rows), Some(0), "rolled back when the connection came back");
-}
-
-#[test]
-fn clean_sessions_rolls_back_the_plain_write_of_a_section_that_inherits_a_leak() {
-    for (leak, is_inherited) in [("BEGIN", is_mysql()), ("SET autocommit = 0", true)] {
-        let (name, table) = (lock_name("leak"), unique_name("leak"));
-        let locks = clean_pool_with_table(&table).build();
-        let insert = sql_query(format!("INSERT INTO {table} VALUES (1)"));
-        thread::scope(|scope| {
-            let first = locks.with_named_lock(&name, AMPLE_TIME, |conn| {
-                scope.spawn(|| locks.with_named_lock(&name, AMPLE_TIME, |conn| insert.execute(conn)).unwrap());
-                wait_until("the next thread to be in line", || locks.waiting(&name) == 1);
-                conn.batch_execute(leak)
-            });
-            first.unwrap();
-        });
-        let rows = number(&mut connect(), &format!("SELECT COUNT(*) AS number FROM {table}"));
-        assert_eq!(rows, Some(i64::from(!is_inherited)), "{leak}");
-    }
-}
-
-#[test]
-fn with_clean_sessions_and_no_hand_offs_queued_sections_keep_their_writes_after_a_leak() {
-    // Each case has the SQL around the first section's `INSERT`, and the number of rows that this SQL commits.
-    let leaks = [("SET autocommit = 0", "; COMMIT", 1), ("SET autocommit = 0", "", 0), ("BEGIN", "", 0)];
-    for (before, after, committed) in leaks {
-        for is_grouped in [false, true] {
-            let (name, table) = (lock_name("no_hand_offs"), unique_name("no_hand_offs"));
-            let builder = clean_pool_with_table(&table).max_hand_offs(0);
-            let locks = if is_grouped { builder.group_confirmation() } else { builder }.build();
-            let insert = format!("INSERT INTO {table} VALUES (1)");
-            let write = || locks.with_named_lock(&name, PATIENCE, |conn| conn.batch_execute(&insert)).unwrap();
-            let leak = format!("{before}; INSERT INTO {table} VALUES (0){after}");
-            thread::scope(|scope| {
-                let first = locks.with_named_lock(&name, AMPLE_TIME, |conn| {
-                    for _ in 0..3 {
-                        scope.spawn(write);
-                    }
-                    wait_until("three threads to be in line", || locks.waiting(&name) == 3);
-                    conn.batch_execute(&leak)
-                });
-                first.unwrap();
-            });
-            let rows = |a| number(&mut connect(), &format!("SELECT COUNT(*) AS number FROM {table} WHERE a = {a}"));
-            assert_eq!((rows(0), rows(1)), (Some(committed), Some(3)), "{leak}, grouped: {is_grouped}");
-        }
-    }
 }
 
 /// A hand-off must not involve several locks, a re-entrant lock or a shared lock. Otherwise the next section could lack

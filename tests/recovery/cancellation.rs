@@ -12,6 +12,7 @@ use diesel_named_lock::nonblocking::{
     permits::{Permits, SharedLock},
     pool::{ConnectionPool, NamedLockPool},
 };
+use testkit::nonblocking::polling::async_driver_url;
 use testkit::{
     common::*,
     database::{Database, database},
@@ -196,7 +197,7 @@ fn manager(database: &Database, cache: CacheSize) -> AsyncDieselConnectionManage
             Ok(conn)
         })
     });
-    AsyncDieselConnectionManager::new_with_config(database.tcp_url(), config)
+    AsyncDieselConnectionManager::new_with_config(async_driver_url(&database.tcp_url()), config)
 }
 
 async fn mixed_traffic_on_both_pools(cache: CacheSize, rate: u32) -> [(usize, u32); 2] {

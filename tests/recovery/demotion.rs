@@ -2,18 +2,19 @@
 
 use diesel::{Connection, connection::SimpleConnection};
 use diesel_named_lock::{
-    NamedLockExt, fence,
+    NamedLock, NamedLockError, NamedLockExt, fence,
     job::{JobError, JobOutcome, SingletonJob},
     leadership::LeaderElection,
     migration::{MIGRATIONS, MigrationExt},
     nonblocking,
+    permits::{Permits, SharedLock},
+    pool::NamedLockPool,
 };
 use test_server::Server;
 use testkit::{
     clusters::{connect_to, in_parallel, start},
     common::*,
     ignoring::ignoring_pool,
-    logged::logged,
     proxy::Proxy,
 };
 use tokio::time::timeout;
@@ -56,8 +57,9 @@ fn set_read_only(server: &Server, is_on: bool) {
     connect_to(server).batch_execute(&format!("SET GLOBAL read_only = {is_on}")).unwrap();
 }
 
+/// Returns a job whose lock is granted on a read-only server, so that the server refuses the record of its start.
 fn job() -> SingletonJob {
-    SingletonJob::new(unique_name("job")).unwrap().once_for(1)
+    SingletonJob::new(unique_name("job")).unwrap().once_for(1).allow_read_only()
 }
 
 fn candidate(name: &str, url: &str) -> LeaderElection<DbConnection> {
@@ -90,7 +92,8 @@ async fn a_pooled_connection_on_which_a_write_is_refused_as_read_only_is_replace
     assert_eq!(run_job(jobs.get().unwrap()).unwrap(), JobOutcome::Ran(()));
 
     for mut conn in [(); 10].map(|()| tokens.get().unwrap()) {
-        let token = conn.with_named_lock("token", AMPLE_TIME, |conn| Outcome::Ok(fence::next_token(conn, "token")));
+        let lock = NamedLock::new("token").unwrap().allow_read_only();
+        let token = lock.run(&mut conn, |conn| Outcome::Ok(fence::next_token(conn, "token")));
         assert!(matches!(token.expect("the lock is kept"), Err(fence::FenceError::NoToken { .. })));
     }
     tokens.get().unwrap().with_named_lock("token", AMPLE_TIME, |conn| fence::next_token(conn, "token")).unwrap();
@@ -137,100 +140,94 @@ async fn a_plain_connection_works_again_when_its_server_is_writable_again() {
     conn.with_named_lock_transaction("section", AMPLE_TIME, |_| Outcome::Ok(())).unwrap();
 }
 
-/// Runs the recipes of "Pools after a demotion" in `docs/deployments.md`, whose checkout test is a write.
-mod checkout_test {
-    use std::time::Instant;
+#[track_caller]
+fn assert_refused<T: std::fmt::Debug>(outcome: Outcome<T>) {
+    let error = outcome.unwrap_err();
+    assert!(matches!(error, NamedLockError::ReadOnly { .. }) && error.is_transient() && !error.work_ran(), "{error:?}");
+}
 
-    use diesel::{MysqlConnection, r2d2::ConnectionManager};
-    use diesel_async::{
-        SimpleAsyncConnection,
-        pooled_connection::{bb8, deadpool},
-    };
-    use testkit::nonblocking::polling::async_driver_url;
+#[tokio::test]
+async fn a_demoted_server_grants_no_kind_of_lock_unless_that_is_allowed() {
+    let server = start(&[]);
+    let (mut conn, mut task_conn) = (connect_to(&server), establish(server.tcp_url()).await.unwrap());
+    let (permits, shared) = (Permits::new("permits", 2).unwrap(), SharedLock::new("shared").unwrap());
+    let [one, busy] = ["one", "busy"].map(|name| NamedLock::new(name).unwrap());
+    let several = NamedLock::all_of(["a", "b"]).unwrap();
+    let locks = [one.clone(), one.clone().reentrant(), several, permits.permit(), shared.shared(), shared.exclusive()];
+    one.run(&mut conn, |_| Outcome::Ok(())).unwrap();
+    nonblocking::NamedLock::from(one.clone()).run(&mut task_conn, async |_| Outcome::Ok(())).await.unwrap();
 
-    use super::*;
+    // The demotion happens while a section is waiting.
+    let holder = busy.acquire(connect_to(&server)).unwrap();
+    let (mut waiter, waiting) = (connect_to(&server), busy.clone().timeout(PATIENCE));
+    let waiter = in_background(move || waiting.run(&mut waiter, |_| Outcome::Ok(())));
+    let waiters = format!("SELECT COUNT(*) AS number FROM {} WHERE STATE = 'User lock'", process_list());
+    wait_until("the waiter", || number(&mut conn, &waiters) == Some(1));
+    set_read_only(&server, true);
+    assert_refused(busy.try_run(&mut conn, |_| Outcome::Ok(())));
+    drop(holder);
+    assert_refused(waiter.recv_timeout(PATIENCE).unwrap());
 
-    mod r2d2_recipe {
-        include!("../guides/copied/writable.rs");
+    for lock in locks {
+        assert_refused(lock.run(&mut conn, |_| Outcome::Ok(())));
+        assert_refused(lock.acquire(connect_to(&server)).map(drop).map_err(Into::into));
+        let task_lock = nonblocking::NamedLock::from(lock.clone());
+        assert_refused(task_lock.run(&mut task_conn, async |_| Outcome::Ok(())).await);
+        // These would fail if a refused section had kept a lock.
+        lock.no_wait().allow_read_only().run(&mut conn, |_| Outcome::Ok(())).unwrap();
+        task_lock.no_wait().allow_read_only().run(&mut task_conn, async |_| Outcome::Ok(())).await.unwrap();
     }
+    let job = SingletonJob::new("job").unwrap();
+    assert_read_only(job.run(&mut conn, |_| Ok::<_, JobError>(())));
+    assert_eq!(job.allow_read_only().run(&mut conn, |_| Ok::<_, JobError>(())).unwrap(), JobOutcome::Ran(()));
+}
 
-    mod async_recipe {
-        include!("../guides/copied/async_writable.rs");
-    }
-
-    const WRITE: &str = "INSERT INTO stock VALUES (1)";
-
-    /// Returns two servers that have the recipes' table, and a URL for the recipes' connection types.
-    fn shop() -> (Pair, String) {
-        let pair = Pair::new();
-        for server in &pair.servers {
-            connect_to(server).batch_execute("CREATE TABLE stock (amount INT)").unwrap();
-        }
-        let url = async_driver_url(&pair.url("test").replace("mariadb://", "mysql://"));
-        (pair, url)
-    }
-
-    fn write(conn: &mut MysqlConnection) -> diesel::QueryResult<()> {
-        conn.with_named_lock("stock", AMPLE_TIME, |conn| conn.batch_execute(WRITE))
-    }
-
-    #[tokio::test]
-    async fn a_pool_whose_checkout_test_writes_moves_its_sections_to_the_new_primary() {
-        let (pair, url) = shop();
-        let default = r2d2::Pool::new(ConnectionManager::new(&url)).unwrap();
-        let testing = r2d2::Pool::new(r2d2_recipe::Writable::new(&url)).unwrap();
-        let pool = bb8::Pool::builder().build_unchecked(async_recipe::writable(&url));
-        let locks = nonblocking::pool::NamedLockPool::new(pool);
-        drop(locks.pool().get().await.unwrap());
+#[tokio::test]
+async fn pools_move_their_sections_to_the_new_primary() {
+    let pair = Pair::new();
+    let url = pair.url("test");
+    let (direct, blocking) = (default_r2d2(&url), NamedLockPool::new(r2d2_of(&url, 2)));
+    let bb8 = nonblocking::pool::NamedLockPool::new(bb8_of(&url, 2));
+    let deadpool = nonblocking::pool::NamedLockPool::new(deadpool_of(&url, 2));
+    let mut is_switched = false;
+    for _ in 0..2 {
+        let check = || {
+            assert_eq!(pair.is_held_on_the_new_primary("stock"), is_switched);
+            Outcome::Ok(())
+        };
+        blocking.with_named_lock("stock", AMPLE_TIME, |_| check()).unwrap();
+        bb8.with_named_lock("stock", AMPLE_TIME, async |_| check()).await.unwrap();
+        deadpool.with_named_lock("stock", AMPLE_TIME, async |_| check()).await.unwrap();
+        wait_until("a section", || direct.get().unwrap().with_named_lock("stock", AMPLE_TIME, |_| check()).is_ok());
         pair.switch_over();
-
-        (0..20).for_each(|_| assert_read_only(write(&mut default.get().unwrap())));
-        write(&mut testing.get().unwrap()).unwrap();
-        locks.with_named_lock("stock", AMPLE_TIME, async |conn| conn.batch_execute(WRITE).await).await.unwrap();
+        is_switched = true;
     }
+}
 
-    /// Makes the server read-only, and checks that `checkout`, whose timeout must be one second, times out after it has
-    /// opened few connections.
-    async fn assert_times_out_without_a_flood(server: &Server, checkout: impl Future<Output = bool>) {
-        // The server numbers its connections consecutively.
-        let connections_so_far = || id(&mut connect_to(server));
-        set_read_only(server, true);
-        let (start, before) = (Instant::now(), connections_so_far());
-        assert!(!timeout(with_margin(1), checkout).await.expect("the checkout ends at its timeout"));
-        let opened = connections_so_far() - before;
-        // Each of r2d2's three threads can open ten connections a second.
-        assert!(opened as f64 <= 30.0 * start.elapsed().as_secs_f64() + 4.0, "{opened} in {:?}", start.elapsed());
-    }
+#[test]
+fn a_pool_whose_address_stays_read_only_opens_few_connections() {
+    let server = start(&["--read-only=ON"]);
+    let locks = NamedLockPool::new(r2d2_of(server.url(), 4));
+    // The server numbers its connections consecutively.
+    let connections_so_far = || id(&mut connect_to(&server));
+    let (start, before) = (std::time::Instant::now(), connections_so_far());
+    (0..300).for_each(|_| assert_refused(locks.with_named_lock("stock", AMPLE_TIME, |_| Outcome::Ok(()))));
+    let opened = connections_so_far() - before;
+    assert!(opened as f64 <= 14.0 * start.elapsed().as_secs_f64() + 6.0, "{opened} in {:?}", start.elapsed());
+}
 
-    #[tokio::test]
-    async fn on_a_read_only_server_a_checkout_of_r2d2_opens_few_connections_and_times_out() {
-        let (pair, url) = shop();
-        let pool = r2d2::Pool::new(r2d2_recipe::Writable::new(&url)).unwrap();
-        let clone = pool.clone();
-        let checkout = async { tokio::task::spawn_blocking(move || clone.get_timeout(SECOND).is_ok()).await.unwrap() };
-        assert_times_out_without_a_flood(&pair.servers[0], checkout).await;
-        set_read_only(&pair.servers[0], false);
-        write(&mut pool.get().unwrap()).unwrap();
-    }
-
-    #[tokio::test]
-    async fn on_a_read_only_server_a_checkout_of_bb8_opens_few_connections_and_times_out() {
-        let (pair, url) = shop();
-        let pool = bb8::Pool::builder().connection_timeout(SECOND).build_unchecked(async_recipe::writable(&url));
-        assert_times_out_without_a_flood(&pair.servers[0], async { pool.get().await.is_ok() }).await;
-    }
-
-    /// deadpool connects inside the caller's checkout, so a short timeout cancels the recipe's pause. It does not test
-    /// new connections, so the recipe can't rely on a successful test to end its pauses.
-    #[tokio::test]
-    async fn after_a_failed_test_deadpool_serves_callers_whose_timeout_is_shorter_than_the_pause() {
-        let (pair, url) = shop();
-        let pool = deadpool::Pool::builder(async_recipe::writable(&url)).build().unwrap();
-        drop(pool.get().await.unwrap());
-        set_read_only(&pair.servers[0], true);
-        let served = async { while !matches!(timeout(SECOND / 20, pool.get()).await, Ok(Ok(_))) {} };
-        timeout(AMPLE_TIME, served).await.expect("a checkout without a pause");
-    }
+#[test]
+fn a_lock_is_not_handed_off_on_a_demoted_server() {
+    let server = start(&[]);
+    let locks = NamedLockPool::builder(r2d2_of(server.url(), 2)).max_hand_off_time(NEVER).build();
+    let next = locks.with_named_lock("stock", AMPLE_TIME, |_| {
+        let clone = locks.clone();
+        let next = in_background(move || clone.with_named_lock("stock", PATIENCE, |_| Outcome::Ok(())));
+        wait_until("the next thread", || locks.total_waiting() == 1);
+        set_read_only(&server, true);
+        Outcome::Ok(next)
+    });
+    assert_refused(next.unwrap().recv_timeout(PATIENCE).unwrap());
 }
 
 /// Simulates an Aurora failover, after which the former writer restarts with `innodb_read_only` on and `read_only` off.
@@ -244,43 +241,14 @@ fn a_former_leader_is_not_reelected_after_a_restart_with_innodb_read_only() {
     server.start_again_with(&["--innodb-read-only=ON", "--init-file=/dev/null"]).unwrap();
     assert_eq!(number(&mut connect_to(&server), "SELECT @@read_only AS number"), Some(0));
     assert_read_only(election.campaign(SECOND));
-
-    // A candidate that has never seen a writable server may become the leader on this read-only server. The leader's
-    // pings must not treat the server as writable. If they did, the candidate's second campaign would fail.
-    let newcomer = candidate("newcomer", server.url());
-    let leader = newcomer.campaign(AMPLE_TIME).unwrap();
-    let elected = std::time::Instant::now();
-    wait_until("a ping", || elected.elapsed() > leader.silent_for());
-    leader.resign().unwrap();
-    newcomer.campaign(AMPLE_TIME).unwrap().resign().unwrap();
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_was_elected_on_a_replica_steps_down_after_a_promotion_and_a_demotion() {
-    let server = start(&["--read-only=ON"]);
-    let blocking = candidate("blocking", server.url()).campaign(AMPLE_TIME).unwrap();
-    let task = async_candidate("async", server.tcp_url()).campaign(AMPLE_TIME).await.unwrap();
-    set_read_only(&server, false);
-    let promoted = std::time::Instant::now();
-    wait_until("a ping of each", || promoted.elapsed() > blocking.silent_for().max(task.silent_for()));
-    assert!(blocking.is_leader() && task.is_leader());
-    set_read_only(&server, true);
-    until(with_margin(5), "both to step down", || !blocking.is_leader() && !task.is_leader()).await;
-}
-
-#[test]
-fn a_new_leader_on_a_read_only_server_logs_a_warning() {
-    let (server, runtime) = (start(&["--read-only=ON"]), tokio::runtime::Runtime::new().unwrap());
-    let log = logged(|| drop(runtime.block_on(async_candidate("new", server.tcp_url()).campaign(AMPLE_TIME)).unwrap()));
-    assert!(log.iter().any(|entry| entry.level == log::Level::Warn && entry.text.contains("read-only")), "{log:?}");
 }
 
 #[tokio::test]
-async fn a_new_candidate_that_requires_a_writable_server_leads_only_on_the_new_primary() {
+async fn a_new_candidate_leads_only_on_the_new_primary() {
     let pair = Pair::new();
     set_read_only(&pair.servers[0], true);
-    let blocking = candidate("blocking", &pair.url("plain")).require_writable();
-    let task = async_candidate("async", &pair.url("plain")).require_writable();
+    let blocking = candidate("blocking", &pair.url("plain"));
+    let task = async_candidate("async", &pair.url("plain"));
     assert_read_only(blocking.campaign(SECOND));
     assert_read_only(task.campaign(SECOND).await);
     pair.switch_over();
@@ -305,10 +273,11 @@ async fn a_leader_on_a_demoted_primary_steps_down_and_is_elected_on_the_new_one(
 }
 
 #[test]
-fn a_server_that_was_read_only_all_along_keeps_its_leader() {
+fn a_candidate_that_allows_a_read_only_server_leads_there() {
     let server = start(&["--read-only=ON"]);
     let pool = r2d2_of(server.url(), 1);
-    let leader = LeaderElection::new("replica", move || pool.get()).unwrap().campaign(AMPLE_TIME).unwrap();
+    let leader =
+        LeaderElection::new("replica", move || pool.get()).unwrap().allow_read_only().campaign(AMPLE_TIME).unwrap();
     assert!(!leader.stepped_down(SECOND));
     leader.resign().unwrap();
 }

@@ -225,7 +225,7 @@ async fn candidates_whose_connections_hang_are_elected_on_new_ones() {
     let (proxy, mut leader) = (Proxy::to(&old), testkit::clusters::connect_to(&old));
     names.iter().for_each(|name| assert_eq!(get_lock(&mut leader, name, 0), Some(1)));
     let (url, async_url) = (proxy.url().to_owned(), proxy.url().to_owned());
-    let election = LeaderElection::new(&names[0], move || DbConnection::establish(&url)).unwrap().require_writable();
+    let election = LeaderElection::new(&names[0], move || DbConnection::establish(&url)).unwrap();
     let blocking = in_background(move || election.campaign(Duration::MAX).map(drop));
     let election = nonblocking::leadership::LeaderElection::new(&names[1], move || establish(&async_url)).unwrap();
     let task = tokio::spawn(async move { election.campaign(Duration::MAX).await.map(drop) });

@@ -9,6 +9,7 @@ use std::sync::{
 use diesel_async::pooled_connection::{AsyncDieselConnectionManager, ManagerConfig, deadpool::Pool};
 use diesel_named_lock::{NamedLockError, nonblocking::pool::NamedLockPool};
 use testkit::common::*;
+use testkit::nonblocking::polling::async_driver_url;
 use tokio::{
     runtime::Handle,
     sync::watch,
@@ -40,7 +41,7 @@ impl Frozen {
                 establish(url).await
             })
         });
-        let manager = AsyncDieselConnectionManager::new_with_config(server().tcp_url(), config);
+        let manager = AsyncDieselConnectionManager::new_with_config(async_driver_url(server().tcp_url()), config);
         let locks = NamedLockPool::new(Pool::builder(manager).max_size(POOL_SIZE).build().unwrap());
         time::pause();
         Self { locks, handshakes, is_thawed }

@@ -3,6 +3,7 @@
 use diesel_async::AsyncConnection;
 use diesel_named_lock::nonblocking;
 use testkit::common::*;
+use testkit::nonblocking::polling::async_driver_url;
 
 use crate::fixture::*;
 
@@ -27,7 +28,7 @@ impl<M: bb8::ManageConnection> bb8::ManageConnection for NeverBroken<M> {
 
 #[tokio::test]
 async fn an_async_pool_that_reuses_broken_connections_works_after_a_panic() {
-    let manager = NeverBroken(testkit::nonblocking::Manager::new(server().tcp_url()));
+    let manager = NeverBroken(testkit::nonblocking::Manager::new(async_driver_url(server().tcp_url())));
     let pool = bb8::Pool::builder().max_size(1).build_unchecked(manager);
     let locks = nonblocking::pool::NamedLockPool::new(pool.clone());
     let section = async move {

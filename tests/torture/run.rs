@@ -109,7 +109,7 @@ fn worker_options(server: &Server, settings: &Settings, process: u8) -> WorkerOp
     };
     WorkerOptions {
         url: url.to_owned(),
-        tcp_url: server.tcp_url().to_owned(),
+        tcp_url: testkit::nonblocking::polling::async_driver_url(server.tcp_url()),
         seed: settings.seed,
         process,
         life: 0,

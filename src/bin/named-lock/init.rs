@@ -42,6 +42,6 @@ async fn apply(address: &Address, sql: String) -> Result<(), Failure> {
     let failed =
         |error| Failure::unavailable(format!("the tables in `{database}` can't be created or upgraded: {error}"));
     let mut conn = address.connect().await?;
-    let lock = lock.timeout(LOCK_TIMEOUT).idle_limit(IDLE_LIMIT);
+    let lock = lock.timeout(LOCK_TIMEOUT).idle_limit(IDLE_LIMIT).allow_read_only();
     lock.run(&mut conn, async |conn| conn.batch_execute(&sql).await.map_err(failed)).await
 }

@@ -5,7 +5,7 @@ use std::hash::{BuildHasher, Hasher, RandomState};
 use diesel_async::AsyncMysqlConnection;
 use diesel_named_lock::{
     LockName, NamedLockError,
-    nonblocking::{NamedLockExt, operator},
+    nonblocking::{NamedLock, operator},
 };
 
 use crate::{
@@ -71,7 +71,8 @@ async fn refuse_same_server(mut conns: Vec<(&str, AsyncMysqlConnection)>) -> Res
     let nonce = RandomState::new().build_hasher().finish();
     while let Some((last, mut conn)) = conns.pop() {
         let name = LockName::hashed(&format!("named-lock:quorum:{nonce}:{last}"));
-        let same = conn.try_with_named_lock(&name, async |_| {
+        let lock = NamedLock::new(&name)?.allow_read_only();
+        let same = lock.try_run(&mut conn, async |_| {
             for (node, other) in &mut conns {
                 if let Ok(Some(_)) = operator::holder(other, &name).await {
                     return Ok(Some(*node));

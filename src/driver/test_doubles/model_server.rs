@@ -12,9 +12,10 @@ use crate::{
         Statement,
         acquire::{self, GetLock, GetLockOnMysql, GetLockOrTryOnce},
         holder::{DescribeSession, LockOwnership, Process, WhoAmI, WhoHolds, WhoHoldsAtAcquire},
-        release::{self, ReleaseLock},
+        release::{self, OutsideTransaction, ReleaseLock},
         session::{Autocommit, ErrorNumber, Leftovers, Ping, ReadTimeouts, ReleaseAllLocks, Timeouts},
         several::{GetLocks, ReleaseLocks},
+        state::{SessionState, WithState},
     },
 };
 
@@ -108,6 +109,9 @@ scripted! {
         [Exchange::Release(self.name.to_string(), response.copied())];
     GetLocks<'_>: (self, server, response) => get_locks(server, self.names), several_responses(self.names.len()),
         [Exchange::GetLocks(self.names.iter().map(LockName::to_string).collect(), response.copied())];
+    OutsideTransaction<'_>: (self, server, response) =>
+        if server.in_transaction { release::Response::OtherSession } else { release(server, self.0) }, RELEASE.into(),
+        [Exchange::Release(self.0.name.to_string(), response.copied())];
     ReleaseLocks<'_>: (self, server, response) => release_locks(server, self), several_releases(self.names.len()),
         released_each(self.names, response);
     WhoHolds<'_>: (self, server, response) => who_holds(server, self.name), ownerships(),
@@ -127,6 +131,35 @@ scripted! {
 }
 
 impl<const CHECKS_INNODB: bool> Scripted for crate::statement::session::IsReadOnly<CHECKS_INNODB> {}
+
+/// Adds the state of a writable MariaDB with default settings.
+fn with_state<S: Statement>(response: Box<dyn Any>, in_transaction: bool) -> Box<dyn Any> {
+    let state = SessionState {
+        is_read_only: false,
+        autocommit: true,
+        chains_commits: false,
+        is_transport_accepted: true,
+        in_transaction: Some(in_transaction),
+    };
+    Box::new((*response.downcast::<S::Response>().expect("a response to this statement"), state))
+}
+
+impl<S: Statement> Scripted for WithState<'_, S> {
+    fn respond(&self, server: &mut Server) -> Box<dyn Any> {
+        with_state::<S>(self.0.respond(server), server.in_transaction)
+    }
+
+    fn forged_responses(&self) -> Vec<Box<dyn Any>> {
+        self.0.forged_responses().into_iter().map(|forged| with_state::<S>(forged, false)).collect()
+    }
+
+    fn exchanges(&self, response: Option<&dyn Any>) -> Vec<Exchange> {
+        let response = response.and_then(|response| response.downcast_ref::<(S::Response, SessionState)>());
+        self.0.exchanges(response.map(|(response, _)| response as &dyn Any))
+    }
+}
+
+impl Scripted for crate::statement::transport::UsesTcp {}
 
 impl Scripted for crate::statement::session::ReadAutocommit {}
 

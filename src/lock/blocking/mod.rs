@@ -50,9 +50,6 @@ impl NamedLock {
     /// * Data that you read before the section, or from a replica, may be stale. Read what you check inside `work`, on
     ///   the connection that `work` receives.
     /// * The lock keeps another program out only if that program acquires the same lock on the same server.
-    /// * Neither Diesel nor this crate can see a transaction that you begin with raw SQL, such as
-    ///   `batch_execute("BEGIN")` or `SET autocommit = 0`, or that a stored procedure begins. End such a transaction
-    ///   before the section ends, or [the connection's next user may commit it](crate::docs::transactions#raw-sql).
     /// * If the closure releases the lock with its own SQL and then acquires it again, the crate does not report that
     ///   the lock was free in between.
     /// * The timeout is enforced by the server, and the release has no timeout. During a network partition, this method

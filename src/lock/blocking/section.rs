@@ -200,6 +200,12 @@ impl<P: BlockingAccess> ActiveSection<P> {
         matches!(self.depth(), Ok(0))
     }
 
+    /// Returns whether the closure is known to have left no raw transaction, without asking the server.
+    pub(crate) fn rules_out_raw_transaction(&mut self) -> bool {
+        let (conn, tracker) = &mut *self.guarded;
+        tracker.rules_out_raw_transaction::<Blocking, _>(conn.connection())
+    }
+
     /// Returns how many transactions and savepoints are open, as far as Diesel knows.
     pub(crate) fn depth(&mut self) -> QueryResult<u32> {
         status::depth(self.conn())

@@ -19,7 +19,8 @@ use crate::{
     lock::owned::Owned,
     name::names::Names,
     section::{
-        acquire::Request, kill::kill_own, log_line, outcome::Section, queries::describe_holder, tracker::LockTracker,
+        acquire::Request, kill::kill_own, log_line, outcome::Section, queries::describe_holder,
+        refusal::needs_other_connection, tracker::LockTracker,
     },
     session::ConnectionId,
 };
@@ -47,6 +48,7 @@ pub(crate) struct Finished<P, T> {
 pub(crate) struct AcquireFailure<P: AsyncAccess> {
     armed: CloseOnDrop<P>,
     error: NamedLockError,
+    is_broken: bool,
 }
 
 /// Acquires the locks and starts a section.
@@ -69,7 +71,8 @@ pub(crate) async fn begin_on<P: AsyncAccess>(
     if let Err(error) = tracker.acquire::<Nonblocking, _>(conn, &request).await {
         tracker.restore_timeouts::<Nonblocking, _>(conn).await;
         let error = tracker.abort_or(error);
-        return Err(AcquireFailure { armed, error });
+        let is_broken = needs_other_connection::<Nonblocking, _>(conn, &error);
+        return Err(AcquireFailure { armed, error, is_broken });
     }
     let waited = request.deadline.elapsed();
     log_line::acquired(tracker, waited);
@@ -77,8 +80,9 @@ pub(crate) async fn begin_on<P: AsyncAccess>(
 }
 
 impl<P: AsyncAccess> AcquireFailure<P> {
+    /// Returns whether the connection is at fault and was discarded, so that a pool should try another one.
     pub(crate) fn is_broken(&self) -> bool {
-        matches!(self.error, NamedLockError::Broken { .. })
+        self.is_broken
     }
 
     pub(crate) fn into_parts(self) -> (P, NamedLockError) {

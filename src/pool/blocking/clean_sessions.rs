@@ -77,9 +77,6 @@ use crate::{
 /// `test_on_check_out(false)`, or if the read fails, the manager uses the server's global setting instead. So keep the
 /// checkout test on if a customizer or `init_connect` sets autocommit.
 ///
-/// If the leak can come from a section of a [`NamedLockPool`](super::NamedLockPool#raw-sql), also set
-/// [`max_hand_offs(0)`](super::NamedLockPoolBuilder::max_hand_offs). Otherwise later sections can lose their writes.
-///
 /// With `min_idle(Some(0))`, r2d2 does not replace a connection that it closes at check-in, so a checkout that is
 /// already waiting can time out. Keep the default of `min_idle`, or set it to at least 1.
 ///

@@ -91,6 +91,7 @@ where
             // that the session is still alive after the cache was cleared.
             self.active.clear_cache_if_failed();
         }
+        let may_defer_proof = may_defer_proof && can_hand_off && self.active.rules_out_raw_transaction();
         let (section, handed_off) = if !can_hand_off {
             (self.release(value), None)
         } else if let Some(member) = self.join_group(may_defer_proof) {

@@ -87,21 +87,10 @@ use crate::{
 ///
 /// # Raw SQL
 ///
-/// If your sections can leave a raw transaction or `autocommit = 0` behind, **use [`CleanSessions`] with
-/// [`max_hand_offs(0)`](NamedLockPoolBuilder::max_hand_offs)**. You need both, because `CleanSessions` acts only at
-/// check-in, and a hand-off passes the connection to the next section without a check-in:
-///
-/// * On both servers, a leaked `SET autocommit = 0` can be handed off. If the next section writes without its own
-///   transaction, it returns `Ok`, but `CleanSessions` rolls back those writes at check-in.
-/// * On MySQL, a transaction that raw SQL has left open is handed off too, because checking for it would cost one more
-///   statement per hand-off. The next section then reads uncommitted data, and its own `BEGIN` commits that data. If
-///   that section writes without its own transaction, `CleanSessions` rolls back those writes too.
-/// * On MariaDB without group confirmation, the pool detects an open transaction, and releases the lock instead of
-///   handing it off. But the transaction stays open for the connection's next user, unless the pool's manager is
-///   `CleanSessions`. With group confirmation, the transaction can be handed off, as on MySQL.
-///
-/// Switching hand-offs off protects the later sections. Whatever the leaking section has not committed is still rolled
-/// back. For dumps and seed files, see [State left by raw SQL](crate::docs::pools#state-left-by-raw-sql).
+/// A section that leaves a [raw transaction](crate::docs::transactions#raw-sql) open fails, and the transaction is
+/// rolled back. If the pool checks out a connection in which raw SQL has left a transaction open or switched autocommit
+/// off, it discards that connection and tries another one. For other state, see [State left by raw
+/// SQL](crate::docs::pools#state-left-by-raw-sql).
 ///
 /// # What it does not promise
 ///
@@ -359,8 +348,7 @@ impl<M: ManageConnection> NamedLockPoolBuilder<M> {
     }
 
     /// Sets how many times a lock is handed off from thread to thread before it is released to other processes. With 0,
-    /// there are no hand-offs, so every section acquires and releases the lock itself. You may need 0 if your sections
-    /// run [raw SQL](NamedLockPool#raw-sql).
+    /// there are no hand-offs, so every section acquires and releases the lock itself.
     ///
     /// Defaults to 16.
     pub fn max_hand_offs(mut self, max: u32) -> Self {
@@ -398,8 +386,8 @@ impl<M: ManageConnection> NamedLockPoolBuilder<M> {
     ///   [`Lost`](crate::NamedLockError::Lost). That can affect up to eight sections instead of one.
     /// * A closure may start on a session that has already lost the lock. Its section fails, but only after the closure
     ///   has run.
-    /// * If a closure begins a transaction with raw SQL and leaves it open, the transaction may be handed off together
-    ///   with the lock, even on MariaDB. Without group confirmation, such a hand-off happens only on MySQL.
+    /// * After SQL that may have begun a transaction, such as `CALL`, the hand-off is confirmed on its own. With your
+    ///   own `Instrumentation`, that applies to every hand-off, so this option gains nothing.
     /// * If the pool has no idle connection, a section can't query the server itself. It then waits until a later
     ///   section sends the query, however long the later sections run. The waiting section's thread may hold a guard or
     ///   a permit. If a later section needs that guard or permit, both sections are stuck until a timeout expires.

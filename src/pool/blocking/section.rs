@@ -11,13 +11,13 @@ use super::{
     hand_off::{ActivePooledSection, HandOff, LockedConnection, PooledLock, Turn},
 };
 use crate::{
-    driver::connection::AnyConnection,
+    driver::{blocking::Blocking, connection::AnyConnection},
     error::NamedLockError,
     lock::{NamedLock, blocking::section, owned::Owned},
     name::LockName,
-    pool::protocol::{HandOffCount, WaitTimes, checkout_limit, timed_out_in_queue},
+    pool::protocol::{HandOffCount, WaitTimes, after_checkout, checkout_limit, timed_out_in_queue},
     queue::line::{NoTurn, Queue},
-    section::{acquire::Request, outcome::Section},
+    section::{acquire::Request, outcome::Section, refusal::needs_other_connection},
 };
 
 /// How far a checkout or an attempt to acquire the lock may overrun its time limit. A thread that takes even longer is
@@ -152,14 +152,16 @@ where
             expire_turns_after(self.checkout_limit());
             let conn = Owned(self.check_out()?);
             expire_turns_after(deadline.at_most(Duration::MAX));
-            let request = Request { first_wait: deadline.remaining(), ..self.request.clone() };
-            match section::begin(conn, self.lock.locks().clone(), request) {
+            let (mut conn, error) = match section::begin(conn, self.lock.locks().clone(), after_checkout(&self.request))
+            {
                 Ok(active) => return Ok(active),
-                Err((_, NamedLockError::Broken { .. })) if retries_left > 0 && !deadline.has_timed_out_waiting() => {
-                    retries_left -= 1;
-                }
-                Err((mut conn, error)) => return Err(self.wait_times.add_to(section::with_holder(error, &mut *conn))),
+                Err(failed) => failed,
+            };
+            let may_retry = retries_left > 0 && !deadline.has_timed_out_waiting();
+            if !may_retry || !needs_other_connection::<Blocking, _>(&mut *conn, &error) {
+                return Err(self.wait_times.add_to(section::with_holder(error, &mut *conn)));
             }
+            retries_left -= 1;
         }
     }
 }

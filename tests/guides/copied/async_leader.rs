@@ -9,7 +9,7 @@ pub async fn schedule(url: String) -> Result<(), CampaignError> {
         let url = url.clone();
         async move { AsyncMysqlConnection::establish(&url).await }
     };
-    let election = LeaderElection::new("shop:scheduler", connect)?.require_writable();
+    let election = LeaderElection::new("shop:scheduler", connect)?;
     loop {
         let leadership = election.campaign(Duration::MAX).await?;
         while leadership.is_leader() {

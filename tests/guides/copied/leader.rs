@@ -1,6 +1,6 @@
 pub fn schedule(url: String) -> Result<(), Box<dyn std::error::Error>> {
     let connect = move || MysqlConnection::establish(&url);
-    let election = LeaderElection::new("shop:scheduler", connect.clone())?.require_writable();
+    let election = LeaderElection::new("shop:scheduler", connect.clone())?;
     let writes = NamedLock::new("shop:scheduler:writes")?.idle_limit(MINUTE).timeout(2 * MINUTE);
     loop {
         let led = election.lead(Duration::MAX, |leadership| {

@@ -14,7 +14,6 @@ pub mod async_leader {
     include!("async_leader.rs");
 }
 pub mod bounded_run;
-pub mod clean_pool;
 pub mod committed;
 pub mod deadpool_pool;
 pub mod email;
@@ -185,9 +184,7 @@ fn each_copied_recipe_appears_verbatim_in_its_guide() {
     for (recipe, page) in [
         ("async_helper", "docs/async.md"),
         ("async_leader", "src/leadership/nonblocking.rs"),
-        ("async_writable", "docs/deployments.md"),
         ("bounded_run", "docs/jobs.md"),
-        ("clean_pool", "docs/pools.md"),
         ("committed", "docs/transactions.md"),
         ("deadpool_pool", "docs/async.md"),
         ("email", "docs/names.md"),
@@ -210,7 +207,6 @@ fn each_copied_recipe_appears_verbatim_in_its_guide() {
         ("two_schedules", "docs/jobs.md"),
         ("waiting_switch", "docs/jobs.md"),
         ("web_service", "README.md"),
-        ("writable", "docs/deployments.md"),
     ] {
         let mut text = read(page);
         if page.ends_with(".rs") {

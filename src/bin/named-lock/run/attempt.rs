@@ -219,7 +219,8 @@ impl Attempt<'_> {
         // A run that needs no second lock re-enters `held`, so that the command still runs inside a section. The
         // heartbeat's queries may need to wait for as long as the idle limit allows, and the library permits that only
         // inside a section.
-        let lock = self.options.lock_against_shared_runs().unwrap_or(NamedLock::new(&held)?.reentrant());
+        let lock =
+            self.options.lock_against_shared_runs().unwrap_or(NamedLock::new(&held)?.reentrant().allow_read_only());
         self.with_time_limits(lock).run(conn, async move |conn| self.run(conn, held, job::variables(None)).await).await
     }
 

@@ -89,7 +89,7 @@ impl JobOptions {
 
     /// Builds the job that the options describe. Returns `None` if neither `--once-per` nor `--once-for` is given.
     pub fn build(&self, name: &LockName) -> Result<Option<SingletonJob>, Failure> {
-        let job = SingletonJob::new(name)?;
+        let job = SingletonJob::new(name)?.allow_read_only();
         let mut job = match (self.once_per, &self.once_for) {
             (Some(period), _) => job.once_per(period).offset(self.offset.unwrap_or_default()),
             (_, Some(key)) if self.lock_per_key => job.once_for(key).lock_per_key(),

@@ -189,7 +189,8 @@ impl RunOptions {
             None if self.shared => SharedLock::new(name).map(|lock| lock.shared()),
             None => NamedLock::new(name),
         };
-        lock.map_err(Failure::usage)
+        // The run checks for a read-only server itself, because that is an error only with `--require-writable`.
+        lock.map(NamedLock::allow_read_only).map_err(Failure::usage)
     }
 
     /// Returns the second lock of an exclusive run. This lock excludes runs that use `--shared`.
@@ -198,7 +199,7 @@ impl RunOptions {
     /// if the name is too long for a shared lock, because no shared run can have that name.
     pub fn lock_against_shared_runs(&self) -> Option<NamedLock> {
         let is_exclusive = self.permits.is_none() && !self.shared && !self.job.lock_per_key && !self.job.per_database;
-        SharedLock::new(self.name()).ok().filter(|_| is_exclusive).map(|lock| lock.exclusive())
+        SharedLock::new(self.name()).ok().filter(|_| is_exclusive).map(|lock| lock.exclusive().allow_read_only())
     }
 
     /// Returns the time that remains for a wait that began at `start`, or `None` if the wait has no time limit.

@@ -3,6 +3,7 @@
 
 pub mod polling;
 
+use self::polling::async_driver_url;
 use std::{
     future::poll_fn,
     panic::{AssertUnwindSafe, catch_unwind},
@@ -29,17 +30,22 @@ pub type Manager = AsyncDieselConnectionManager<AsyncDbConnection>;
 pub const LONG: Duration = Duration::from_secs(60);
 
 pub async fn connect() -> AsyncDbConnection {
-    AsyncDbConnection::establish(server().tcp_url()).await.expect("an async connection to the test server")
+    AsyncDbConnection::establish(&async_driver_url(server().tcp_url()))
+        .await
+        .expect("an async connection to the test server")
 }
 
 /// Returns a bb8 pool of at most `size` connections to the shared server.
 pub async fn bb8_of(size: u32) -> bb8::Pool<AsyncDbConnection> {
     let builder = bb8::Pool::builder().max_size(size).connection_timeout(PATIENCE);
-    builder.build(Manager::new(server().tcp_url())).await.expect("a pool of bb8")
+    builder.build(Manager::new(async_driver_url(server().tcp_url()))).await.expect("a pool of bb8")
 }
 
 pub fn deadpool_of(size: usize) -> deadpool::Pool<AsyncDbConnection> {
-    deadpool::Pool::builder(Manager::new(server().tcp_url())).max_size(size).build().expect("a pool of deadpool")
+    deadpool::Pool::builder(Manager::new(async_driver_url(server().tcp_url())))
+        .max_size(size)
+        .build()
+        .expect("a pool of deadpool")
 }
 
 #[derive(QueryableByName)]

@@ -1,0 +1,61 @@
+//! What the crate remembers about a session from one section to the next. The connection's `hook` stores it.
+
+use std::{
+    fmt::{self, Display, Write},
+    time::Instant,
+};
+
+#[derive(Default)]
+pub(crate) struct History {
+    /// Set when the server reports that no transaction is open. The hook clears it at the first statement that may
+    /// begin one without Diesel's knowledge.
+    pub(crate) has_no_raw_transaction: bool,
+    /// Whether a section has found autocommit on.
+    pub(crate) had_autocommit: bool,
+    /// Whether a section has found the server writable.
+    pub(crate) was_writable: bool,
+    /// When a section was first refused because the server is read-only.
+    pub(crate) first_refusal: Option<Instant>,
+}
+
+/// Returns `false` if `query` is certain not to begin a transaction in a session with autocommit.
+pub(super) fn may_begin_transaction(query: &dyn Display) -> bool {
+    /// Inspects the first piece of text, which is the SQL, and then fails so that the bound values are not formatted.
+    struct FirstPiece(bool);
+
+    impl Write for FirstPiece {
+        fn write_str(&mut self, sql: &str) -> fmt::Result {
+            self.0 = is_harmless(sql);
+            Err(fmt::Error)
+        }
+    }
+
+    let mut is_harmless = FirstPiece(false);
+    let _ = write!(is_harmless, "{query}");
+    !is_harmless.0
+}
+
+/// Returns whether `sql` is a single query or change of rows. The triggers and stored functions that such a statement
+/// runs can neither begin a transaction nor set `autocommit`.
+fn is_harmless(sql: &str) -> bool {
+    const KEYWORDS: [&str; 8] = ["SELECT", "INSERT", "UPDATE", "DELETE", "REPLACE", "WITH", "DO", "SHOW"];
+    let sql = sql.trim_start_matches(|c: char| c.is_ascii_whitespace() || c == '(');
+    let keyword = sql.split(|c: char| c.is_ascii_whitespace()).next().unwrap_or_default();
+    KEYWORDS.iter().any(|harmless| keyword.eq_ignore_ascii_case(harmless))
+        && !sql.trim_ascii_end().trim_end_matches(';').contains(';')
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_single_query_or_change_is_harmless() {
+        for sql in ["SELECT @@autocommit", " (select 1) UNION (SELECT 2)", "UPDATE\nt SET a = 1;\n"] {
+            assert!(!may_begin_transaction(&sql), "{sql}");
+        }
+        for sql in ["", "BEGIN", "CALL p()", "SELECT 1; BEGIN", "/*! BEGIN */", "EXECUTE s", "do_it: BEGIN END"] {
+            assert!(may_begin_transaction(&sql), "{sql}");
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! Reads the state of a session and its server as one more column of another query, so that it costs no round trip.
+
+use std::time::Duration;
+
+use diesel::{
+    query_builder::{AstPass, Query, QueryFragment, QueryId},
+    result::QueryResult,
+    sql_types::{BigInt, Unsigned},
+};
+
+use super::{
+    Statement,
+    backend::{FromRow, NamedLockBackend},
+};
+
+/// The state that decides whether a lock can protect a section.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct SessionState {
+    /// Whether `read_only` is set or, on MySQL, `innodb_read_only`, which is all that an Aurora reader sets.
+    pub(crate) is_read_only: bool,
+    pub(crate) autocommit: bool,
+    /// Whether `completion_type` makes each commit begin another transaction.
+    pub(crate) chains_commits: bool,
+    /// Whether the session has the variable that [`ACCEPT_TRANSPORT`](super::transport::ACCEPT_TRANSPORT) sets.
+    pub(crate) is_transport_accepted: bool,
+    /// Whether a transaction is open. This is `None` on MySQL, which has no `@@in_transaction` variable.
+    pub(crate) in_transaction: Option<bool>,
+}
+
+/// Appends a column with the [`SessionState`] to a query. The column comes last, so the server evaluates it after any
+/// wait for a lock.
+pub(crate) struct WithState<'a, S>(pub(crate) &'a S);
+
+impl<DB: NamedLockBackend, S: QueryFragment<DB>> QueryFragment<DB> for WithState<'_, S> {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
+        self.0.walk_ast(out.reborrow())?;
+        // Only MySQL reads `/*!50700 */`, and only MariaDB `/*M! */`. In MariaDB 12 and later, `read_only` is one of
+        // several words instead of a number.
+        out.push_sql(
+            ", /*!50700 @@global.read_only | @@global.innodb_read_only */ \
+             /*M! (CAST(@@global.read_only AS CHAR) NOT IN ('0', 'OFF')) | 16 | @@in_transaction << 5 */ \
+             | @@autocommit << 1 | (@@completion_type = 'CHAIN') << 2 | (@diesel_named_lock_socket IS NULL) << 3 state",
+        );
+        Ok(())
+    }
+}
+
+impl<S: Query> Query for WithState<'_, S> {
+    type SqlType = (S::SqlType, Unsigned<BigInt>);
+}
+
+impl<S: QueryId> QueryId for WithState<'_, S> {
+    type QueryId = WithState<'static, S::QueryId>;
+    const HAS_STATIC_QUERY_ID: bool = S::HAS_STATIC_QUERY_ID;
+}
+
+impl<S: Statement> Statement for WithState<'_, S>
+where
+    (S::Row, u64): FromRow<(S::SqlType, Unsigned<BigInt>)>,
+{
+    type Row = (S::Row, u64);
+    type Response = (S::Response, SessionState);
+
+    fn wait(&self) -> Duration {
+        self.0.wait()
+    }
+
+    fn is_cached(&self) -> bool {
+        self.0.is_cached()
+    }
+
+    fn time_limit(&self) -> Option<u32> {
+        self.0.time_limit()
+    }
+
+    fn read(&self, (row, bits): Self::Row) -> Self::Response {
+        let bit = |index: u8| bits >> index & 1 == 1;
+        let state = SessionState {
+            is_read_only: bit(0),
+            autocommit: bit(1),
+            chains_commits: bit(2),
+            is_transport_accepted: !bit(3),
+            in_transaction: bit(4).then_some(bit(5)),
+        };
+        (self.0.read(row), state)
+    }
+}

@@ -1,0 +1,58 @@
+//! Tests async sections with transactions that Diesel does not know about. `behaviour` has the other ways to begin one.
+
+use diesel_async::{AsyncConnection, SimpleAsyncConnection};
+use diesel_named_lock::{
+    NamedLockError,
+    nonblocking::{NamedLockExt, pool::NamedLockPool},
+};
+use testkit::{
+    common::{AMPLE_TIME, NEVER, assert_free, unique_name},
+    hooks::before_each_statement,
+    nonblocking::{bb8_of, connect, number, table, until},
+};
+
+type Outcome<T = ()> = Result<T, NamedLockError>;
+
+#[tokio::test]
+async fn a_raw_transaction_is_refused_at_the_start_and_rolled_back_at_the_end() {
+    for (begin, has_own_hook) in [("BEGIN", false), ("SET autocommit = 0", false), ("BEGIN", true)] {
+        let (name, mut conn) = (unique_name("raw"), connect().await);
+        if has_own_hook {
+            conn.set_instrumentation(before_each_statement(|_| {}));
+        }
+        let table = table(&mut conn).await;
+        let write = format!("{begin}; INSERT INTO {table} VALUES (1)");
+        let ran =
+            conn.with_named_lock(&name, AMPLE_TIME, async |conn| Outcome::Ok(conn.batch_execute(&write).await?)).await;
+        assert!(matches!(ran, Err(NamedLockError::TransactionLeftOpen { depth: Some(0), .. })), "{ran:?}");
+        assert_eq!(number(&mut conn, &format!("SELECT COUNT(*) AS number FROM {table}")).await, 0);
+
+        conn.batch_execute(&write).await.unwrap();
+        let ran = conn.with_named_lock(&name, AMPLE_TIME, async |_| Outcome::Ok(())).await;
+        assert!(matches!(ran, Err(NamedLockError::OpenTransaction { depth: 0, .. })), "{ran:?}");
+        assert_free(&name);
+    }
+}
+
+#[tokio::test]
+async fn a_pool_passes_no_raw_transaction_to_its_next_section() {
+    let name = unique_name("raw");
+    let locks = NamedLockPool::builder(bb8_of(1).await).max_hand_off_time(NEVER).build();
+    let table = table(&mut connect().await).await;
+    let write = format!("BEGIN; INSERT INTO {table} VALUES (1)");
+    let count = format!("SELECT COUNT(*) AS number FROM {table}");
+    locks.pool().get().await.unwrap().batch_execute(&write).await.unwrap();
+    let (has_begun, next_may_start) = tokio::sync::oneshot::channel();
+    let first = locks.with_named_lock(&name, AMPLE_TIME, async |conn| {
+        has_begun.send(number(conn, &count).await).unwrap();
+        until("the next task", || locks.total_waiting() == 1).await;
+        Outcome::Ok(conn.batch_execute(&write).await?)
+    });
+    let next = async {
+        assert_eq!(next_may_start.await, Ok(0));
+        locks.with_named_lock(&name, AMPLE_TIME, async |conn| Outcome::Ok(number(conn, &count).await)).await
+    };
+    let (first, next) = tokio::join!(first, next);
+    assert!(matches!(first, Err(NamedLockError::TransactionLeftOpen { .. })), "{first:?}");
+    assert_eq!(next.unwrap(), 0);
+}
