@@ -161,7 +161,7 @@ pub struct SessionInfo {
     /// The session's default database.
     pub database: Option<String>,
     /// The first 1,024 characters of the statement that the session is running. This field is also `None` if the
-    /// session is idle.
+    /// session is idle. In an error, the statement is [cut before its first value](Self::without_values).
     pub statement: Option<String>,
     /// How long the session has been running its current statement, or has been idle, in whole seconds.
     pub state_for: Option<Duration>,
@@ -172,6 +172,42 @@ impl SessionInfo {
     pub(crate) fn new(connection_id: ConnectionId) -> Self {
         Self { connection_id, user: None, host: None, database: None, statement: None, state_for: None }
     }
+
+    /// Cuts the [`statement`](Self::statement) before its first value or comment, and appends `…`. A statement may
+    /// contain another request's data, so call this before you log a holder that you have queried. The crate's errors
+    /// already have this form.
+    ///
+    /// ```no_run
+    /// # fn log(holder: diesel_named_lock::SessionInfo) {
+    /// // connection 42 (app@10.0.0.5:50112, database shop, running `UPDATE users SET email = …` for 3s)
+    /// println!("{}", holder.without_values());
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn without_values(mut self) -> Self {
+        if let Some(statement) = &mut self.statement
+            && let Some(start) = first_value(statement)
+        {
+            statement.replace_range(start.., "…");
+        }
+        self
+    }
+
+    /// Returns the holder as an error reports it.
+    pub(crate) fn for_error(self) -> Box<Self> {
+        Box::new(self.without_values())
+    }
+}
+
+/// Returns where the first string, number or comment of `sql` may begin. A digit inside a name does not count.
+fn first_value(sql: &str) -> Option<usize> {
+    let is_in_name =
+        |index: usize| sql[..index].ends_with(|before: char| before.is_ascii_alphanumeric() || before == '_');
+    let begins_value = |&(index, character): &(usize, char)| {
+        ["'", "\"", "$", "#", "--", "/*"].iter().any(|start| sql[index..].starts_with(start))
+            || character.is_ascii_digit() && !is_in_name(index)
+    };
+    sql.char_indices().find(begins_value).map(|(index, _)| index)
 }
 
 /// The maximum number of characters of a statement that an error message shows.
@@ -247,6 +283,16 @@ mod tests {
             odd.to_string(),
             format!("connection 42 ({shown}@{shown}, database {shown}, running `{shown}` for 12s)")
         );
+    }
+
+    #[test]
+    fn a_statement_is_cut_before_its_first_value_but_not_at_a_digit_in_a_name() {
+        let cut = |sql: &str| SessionInfo { statement: Some(sql.into()), ..holder() }.without_values().statement;
+        for (sql, kept) in
+            [("UPDATE `t1` SET a_2 = -1.5", "UPDATE `t1` SET a_2 = -…"), ("DO x'ab'", "DO x…"), ("DO ?", "DO ?")]
+        {
+            assert_eq!(cut(sql).as_deref(), Some(kept));
+        }
     }
 
     #[test]

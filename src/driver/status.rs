@@ -33,6 +33,17 @@ fn depth_with_test<C: AnyConnection>(conn: &mut C) -> QueryResult<u32> {
     Ok(depth.map_or(0, Into::into))
 }
 
+/// Returns whether Diesel has seen an error after which the open transaction must not be committed. That is a deadlock
+/// of a prepared statement, or a failure to roll back to a savepoint.
+pub(crate) fn is_aborted<C: AnyConnection>(conn: &mut C) -> bool {
+    requires_rollback(C::TransactionManager::transaction_manager_status_mut(conn))
+}
+
+fn requires_rollback(status: &mut TransactionManagerStatus) -> bool {
+    let open = status.transaction_state().ok().and_then(|state| state.in_transaction.as_ref());
+    open.is_some_and(|open| open.requires_rollback_maybe_up_to_top_level)
+}
+
 /// Tells Diesel that a transaction was begun or ended without Diesel's transaction manager.
 pub(super) fn change_depth<C: AnyConnection>(conn: &mut C, change: TransactionDepthChange) -> QueryResult<()> {
     C::TransactionManager::transaction_manager_status_mut(conn).transaction_state()?.change_transaction_depth(change)

@@ -1,19 +1,45 @@
 //! The errors of lock guards. Each error contains the connection or the guard, so that the caller gets it back.
 
-use std::{error::Error, fmt, time::Duration};
+use std::{
+    error::Error,
+    fmt,
+    sync::{Mutex, PoisonError},
+    time::Duration,
+};
 
 use super::NamedLockError;
 
 /// The error returned when a guard's lock could not be acquired or released. It contains the connection, so that the
 /// caller gets the connection back.
 ///
-/// Dropping this error drops the connection. `?` converts the error into a [`NamedLockError`] or a `Box<dyn Error>`.
-/// For any other error type, use `.map_err(NamedLockError::from)?`.
+/// Dropping this error drops the connection. The error is `Send` and `Sync` if the connection is `Send`, so `?` converts
+/// it into an `anyhow::Error`, as well as into a [`NamedLockError`].
 pub struct GuardError<C> {
-    /// The connection. It is either healthy, or marked as broken so that a pool closes it.
-    pub conn: C,
+    /// The mutex is never locked. It only makes the error `Sync`, which a connection is not.
+    conn: Mutex<C>,
     /// The reason why the lock could not be acquired or released.
     pub error: NamedLockError,
+}
+
+impl<C> GuardError<C> {
+    pub(crate) fn new(conn: C, error: NamedLockError) -> Self {
+        Self { conn: Mutex::new(conn), error }
+    }
+
+    /// Returns the connection and the reason for the failure. The connection is either healthy, or marked as broken so
+    /// that a pool closes it.
+    ///
+    /// ```no_run
+    /// # fn run(lock: diesel_named_lock::NamedLock, conn: diesel::MysqlConnection) {
+    /// if let Err(failed) = lock.acquire(conn) {
+    ///     let (conn, error) = failed.into_parts();
+    /// }
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn into_parts(self) -> (C, NamedLockError) {
+        (self.conn.into_inner().unwrap_or_else(PoisonError::into_inner), self.error)
+    }
 }
 
 impl<C> From<GuardError<C>> for NamedLockError {
@@ -44,17 +70,15 @@ impl<C> Error for GuardError<C> {
 ///
 /// Dropping this error drops the guard, which releases the lock.
 ///
-/// `?` converts the error into a `Box<dyn Error>`. The guard's connection is not `Sync`, so `?` doesn't work for an
-/// error type that must be `Send` and `Sync`, such as `anyhow::Error`. In that case, write
-/// `.map_err(|failed| anyhow!("{failed}"))?`.
+/// The error is `Send` and `Sync` if the guard is `Send`, so `?` converts it into an `anyhow::Error`.
 #[derive(Debug, thiserror::Error)]
 pub enum KeepAliveError<G> {
     /// The interval is zero, or so long that the server would kill the session for being idle.
     #[error("invalid interval {interval:?}: must be greater than zero{}", upper_bound(*.longest))]
     #[non_exhaustive]
     InvalidInterval {
-        /// The unchanged guard.
-        guard: Box<G>,
+        /// The unchanged guard, which [`into_guard`](Self::into_guard) returns. The mutex makes the error `Sync`.
+        guard: Box<Mutex<G>>,
         /// The interval that was refused.
         interval: Duration,
         /// The session's `wait_timeout`. A valid interval is shorter than this limit. `None` if the server was not
@@ -67,8 +91,8 @@ pub enum KeepAliveError<G> {
     #[error("`wait_timeout` of the session can't be read: {source}")]
     #[non_exhaustive]
     Database {
-        /// The guard.
-        guard: Box<G>,
+        /// The guard, which [`into_guard`](Self::into_guard) returns.
+        guard: Box<Mutex<G>>,
         /// Diesel's error.
         r#source: diesel::result::Error,
     },
@@ -84,6 +108,6 @@ impl<G> KeepAliveError<G> {
     #[must_use]
     pub fn into_guard(self) -> G {
         let (Self::InvalidInterval { guard, .. } | Self::Database { guard, .. }) = self;
-        *guard
+        guard.into_inner().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -29,7 +29,7 @@ type Diesel = diesel::result::Error;
 /// |---|---|
 /// | **not run** | [`InvalidName`](Self::InvalidName), [`InvalidIdleLimit`](Self::InvalidIdleLimit), [`InvalidPermits`](Self::InvalidPermits), [`OpenTransaction`](Self::OpenTransaction), [`AlreadyHeld`](Self::AlreadyHeld), [`Timeout`](Self::Timeout), [`NoConnection`](Self::NoConnection), [`Deadlock`](Self::Deadlock), [`Interrupted`](Self::Interrupted), [`Broken`](Self::Broken), [`Refused`](Self::Refused), [`PseudoThreadId`](Self::PseudoThreadId), [`ReadOnly`](Self::ReadOnly), [`SwitchedToSocket`](Self::SwitchedToSocket) |
 /// | **run**, but another session may have held the lock during part of it | [`Lost`](Self::Lost), [`ConnectionSwapped`](Self::ConnectionSwapped) |
-/// | **run**, and part of it was rolled back | [`TransactionLeftOpen`](Self::TransactionLeftOpen) |
+/// | **run**, and part of it was rolled back | [`TransactionLeftOpen`](Self::TransactionLeftOpen), [`TransactionAborted`](Self::TransactionAborted) |
 ///
 /// The [`Database`](Self::Database) variant holds an error of the closure itself. It exists so that `?` can convert
 /// Diesel's errors into this type.
@@ -67,11 +67,12 @@ pub enum NamedLockError {
     /// The lock did not become free before the timeout. The closure has not run, and the section holds no lock.
     ///
     /// The error message includes the beginning of the statement that the lock's holder is running, if your account may
-    /// see that statement. The statement may contain sensitive data, so consider who can read your logs.
+    /// see that statement. The statement is [cut before its first value](SessionInfo::without_values).
     #[error(
         "named lock `{name}` was not free within {waited:.3?}{}{}: try again later or wait longer",
         time_breakdown(*.waited, *.in_queue, *.in_checkout),
-        held_by(.holder)
+        held_by(.holder),
+        name = .name.escaped()
     )]
     #[non_exhaustive]
     Timeout {
@@ -100,7 +101,8 @@ pub enum NamedLockError {
         "no connection for a section on named lock `{name}` within {waited:.3?}{}: {source}; first check that the pool \
          can connect (with bb8, call `dedicated_connection`); if it can, make the pool larger, or hold its connections \
          for less time",
-        time_in_queue(*.in_queue)
+        time_in_queue(*.in_queue),
+        name = .name.escaped()
     )]
     #[non_exhaustive]
     NoConnection {
@@ -122,7 +124,8 @@ pub enum NamedLockError {
     /// has not run, and any lock that was acquired has been released again.
     #[error(
         "named lock `{name}` can't be used on connection {connection_id}: its `pseudo_thread_id` is {pseudo_thread_id}; \
-         run `SET pseudo_thread_id = {connection_id}` first"
+         run `SET pseudo_thread_id = {connection_id}` first",
+        name = .name.escaped()
     )]
     #[non_exhaustive]
     PseudoThreadId {
@@ -141,7 +144,8 @@ pub enum NamedLockError {
     /// [replaces it](crate::docs::servers_and_proxies#pools-after-a-demotion). Check out a connection for each attempt.
     #[error(
         "named lock `{name}` was refused because the server is read-only, so the lock would not exclude anyone on the \
-         primary: try again on a new connection to the primary; to lock on a replica, use `allow_read_only()`"
+         primary: try again on a new connection to the primary; to lock on a replica, use `allow_read_only()`",
+        name = .name.escaped()
     )]
     #[non_exhaustive]
     ReadOnly {
@@ -159,7 +163,8 @@ pub enum NamedLockError {
     #[error(
         "named lock `{name}` was refused because the async driver seems to have switched this connection to a local \
          socket, which may lead to another server: add `prefer_socket=false` to the URL; if the URL names the socket on \
-         purpose, run `SET @diesel_named_lock_socket = 1` after connecting"
+         purpose, run `SET @diesel_named_lock_socket = 1` after connecting",
+        name = .name.escaped()
     )]
     #[non_exhaustive]
     SwitchedToSocket {
@@ -222,13 +227,33 @@ pub enum NamedLockError {
         depth: Option<u32>,
     },
 
+    /// The closure of a locked transaction returned `Ok`, although it had received an error after which the transaction
+    /// can't be committed, such as a deadlock on rows.
+    ///
+    /// The writes before that error were rolled back. After a deadlock, the closure's **later writes have been
+    /// committed one by one**, unless autocommit is off, so a retry could repeat them.
+    #[error(
+        "transaction on named lock `{name}` has failed, because its closure ignored a deadlock or a failed rollback: \
+         earlier writes were rolled back, but later writes may be stored; check the data before you retry, and make the \
+         closure return that error",
+        name = .name.escaped()
+    )]
+    #[non_exhaustive]
+    TransactionAborted {
+        /// The name of the lock, or of the first lock if the section has several.
+        name: LockName,
+    },
+
     /// Sessions deadlocked on named locks, and the server chose this session as the victim. If two sessions begin to
     /// wait at the same moment, the server may choose both. A [`NamedLockPool`](crate::pool::NamedLockPool) also
     /// returns this error if threads in its queue are waiting for each other.
     ///
     /// The closure has not run, and this section holds no lock. Retry only after the enclosing section has released its
     /// lock.
-    #[error("waiting for named lock `{name}` would be a deadlock: acquire locks together, with `NamedLock::all_of`")]
+    #[error(
+        "waiting for named lock `{name}` would be a deadlock: acquire locks together, with `NamedLock::all_of`",
+        name = .name.escaped()
+    )]
     #[non_exhaustive]
     Deadlock {
         /// The name of the lock that the section was waiting for.
@@ -253,7 +278,8 @@ pub enum NamedLockError {
     ///   why. For example, a deadlock may be reported as this error if the crate can't read error numbers.
     #[error(
         "waiting for named lock `{name}` was interrupted after {waited:.3?}, by `KILL QUERY` or a statement time \
-         limit (MariaDB's `max_statement_time`): try again"
+         limit (MariaDB's `max_statement_time`): try again",
+        name = .name.escaped()
     )]
     #[non_exhaustive]
     Interrupted {
@@ -288,7 +314,8 @@ pub enum NamedLockError {
     #[error(
         "named lock `{name}` was lost by connection {connection_id}: the closure has run, but another session may have held the lock \
          meanwhile; check what it wrote before you run it again{}",
-        keep_alive_advice(*.idle_limit)
+        keep_alive_advice(*.idle_limit),
+        name = .name.escaped()
     )]
     #[non_exhaustive]
     Lost {
@@ -317,7 +344,8 @@ pub enum NamedLockError {
         "named lock `{name}` was acquired on connection {expected}, but this is connection {found}; {}; \
          either the closure replaced its connection, which it must not do, or a proxy replaced the session; \
          check what was written",
-        state_of_swapped_session(*.expected, *.ended, .source.is_some())
+        state_of_swapped_session(*.expected, *.ended, .source.is_some()),
+        name = .name.escaped()
     )]
     #[non_exhaustive]
     ConnectionSwapped {
@@ -350,7 +378,8 @@ pub enum NamedLockError {
     /// crate then kills the session, because the session may hold the lock.
     #[error(
         "connection for a section on named lock `{name}` is broken: it was lost, or discarded after an earlier error or \
-         cancellation; use another connection"
+         cancellation; use another connection",
+        name = .name.escaped()
     )]
     #[non_exhaustive]
     Broken {
@@ -362,7 +391,7 @@ pub enum NamedLockError {
 
     /// The server refused the request for the lock, and `source` gives the reason. The closure has not run, and the
     /// section holds no lock.
-    #[error("named lock `{name}` was refused by the server: {source}")]
+    #[error("named lock `{name}` was refused by the server: {source}", name = .name.escaped())]
     #[non_exhaustive]
     Refused {
         /// The name of the lock.
@@ -402,8 +431,9 @@ impl NamedLockError {
     /// section, this method returns `false` although the outer closure has run. To tell the closure's error from the
     /// lock's error, use [`NamedLock::section`](crate::NamedLock::section).
     ///
-    /// The result is `true` for [`Lost`](Self::Lost), [`ConnectionSwapped`](Self::ConnectionSwapped) and
-    /// [`TransactionLeftOpen`](Self::TransactionLeftOpen). It is also `true` for [`Database`](Self::Database), which
+    /// The result is `true` for [`Lost`](Self::Lost), [`ConnectionSwapped`](Self::ConnectionSwapped),
+    /// [`TransactionLeftOpen`](Self::TransactionLeftOpen) and [`TransactionAborted`](Self::TransactionAborted).
+    /// It is also `true` for [`Database`](Self::Database), which
     /// comes from the closure itself or from the `BEGIN` or `COMMIT` around the closure. So after a failed `BEGIN`, the
     /// result is `true` although the closure has not run. The same applies to a re-entrant section that finds at its
     /// start that its transaction was aborted.
@@ -417,7 +447,11 @@ impl NamedLockError {
     pub fn work_ran(&self) -> bool {
         matches!(
             self,
-            Self::Lost { .. } | Self::ConnectionSwapped { .. } | Self::TransactionLeftOpen { .. } | Self::Database(_)
+            Self::Lost { .. }
+                | Self::ConnectionSwapped { .. }
+                | Self::TransactionLeftOpen { .. }
+                | Self::TransactionAborted { .. }
+                | Self::Database(_)
         )
     }
 

@@ -30,7 +30,10 @@ pub enum InvalidPermits {
         count: u32,
     },
     /// The name is a valid lock name, but is too long for the suffix that this crate appends, such as `:permit#wait`.
-    #[error("name `{name}` of permits or of a shared lock has {chars} characters, more than 52: shorten it")]
+    #[error(
+        "name `{name}` of permits or of a shared lock has {chars} characters, more than 52: shorten it",
+        name = .name.escaped()
+    )]
     #[non_exhaustive]
     NameTooLong {
         /// The name that was refused.

@@ -36,6 +36,7 @@ fn format_parts(parts: &[(Duration, &str)]) -> String {
 }
 
 pub(crate) fn already_held(name: &LockName, connection_id: Option<ConnectionId>) -> String {
+    let name = name.escaped();
     match connection_id {
         Some(id) => format!(
             "named lock `{name}` is already held by this connection ({id}): use another name in the inner section, or \
@@ -81,6 +82,7 @@ pub(crate) fn open_transaction(name: &LockName, depth: u32) -> String {
 }
 
 pub(crate) fn transaction_left_open(name: &LockName, depth: Option<u32>) -> String {
+    let name = name.escaped();
     let (levels, fix) = match depth {
         Some(0) => ("begun by raw SQL or `autocommit = 0`".to_owned(), "commit it before the section ends"),
         Some(depth) => (format!("depth {depth}"), "commit it before the section ends (`conn.transaction`)"),

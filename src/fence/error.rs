@@ -35,7 +35,8 @@ pub enum FenceError {
         "no fencing token for named lock `{name}`: the current database has no table `named_lock_fences` that this account \
          may write to: {source}; check the database and the grant `SELECT, INSERT, UPDATE ON named_lock_fences`; on \
          first use, run `migration::MIGRATIONS` (feature `migrations`) or the table's `up.sql`; recreating a dropped \
-         table repeats old tokens; see docs/fencing.md#repairing-the-table-of-tokens in diesel-named-lock"
+         table repeats old tokens; see docs/fencing.md#repairing-the-table-of-tokens in diesel-named-lock",
+        name = .name.escaped()
     )]
     #[non_exhaustive]
     NoTable {
@@ -47,7 +48,8 @@ pub enum FenceError {
 
     /// The lock is held, but no token could be issued. The failed call may still have used up a token.
     #[error(
-        "no fencing token for named lock `{name}`: {source}; try again, unless this account lacks `SELECT`, `INSERT` or `UPDATE` on `named_lock_fences`"
+        "no fencing token for named lock `{name}`: {source}; try again, unless this account lacks `SELECT`, `INSERT` or `UPDATE` on `named_lock_fences`",
+        name = .name.escaped()
     )]
     #[non_exhaustive]
     NoToken {
@@ -61,7 +63,8 @@ pub enum FenceError {
     /// A token was requested inside a transaction. This is refused because a rollback would cause the same token to be
     /// issued again. That includes a transaction that [raw SQL](crate::docs::transactions#raw-sql) has begun.
     #[error(
-        "no fencing token for named lock `{name}` inside a transaction: get the token first, then begin the transaction"
+        "no fencing token for named lock `{name}` inside a transaction: get the token first, then begin the transaction",
+        name = .name.escaped()
     )]
     #[non_exhaustive]
     InTransaction {
@@ -73,7 +76,8 @@ pub enum FenceError {
     /// `pseudo_thread_id` since it acquired the lock, or if a proxy sends reads and writes to different sessions.
     #[error(
         "no fencing token for named lock `{name}`: this session does not hold it; call `next_token` in its section, and not \
-         through a proxy that splits reads from writes"
+         through a proxy that splits reads from writes",
+        name = .name.escaped()
     )]
     #[non_exhaustive]
     NotHeld {
@@ -85,7 +89,8 @@ pub enum FenceError {
     /// check. No I/O took place.
     #[error(
         "check of a fencing token of named lock `{name}` refused outside a transaction, where it would prove nothing: call it \
-         in the transaction that writes"
+         in the transaction that writes",
+        name = .name.escaped()
     )]
     #[non_exhaustive]
     NoTransaction {
@@ -97,7 +102,8 @@ pub enum FenceError {
     /// outdated, so don't write.
     #[error(
         "fencing token {token} of named lock `{name}` is stale, because {current} has been issued since: this holder has lost \
-         its lock and must not write; acquire the lock again and start over"
+         its lock and must not write; acquire the lock again and start over",
+        name = .name.escaped()
     )]
     #[non_exhaustive]
     Stale {
@@ -113,7 +119,8 @@ pub enum FenceError {
     /// database, or this database has lost tokens, for example because an old backup was restored.
     #[error(
         "fencing token {token} of named lock `{name}` was never issued in this database (the newest: {}): check whether it belongs to another lock or database, or whether an old backup was restored",
-        .current.map_or("none".to_owned(), |current| current.to_string())
+        .current.map_or("none".to_owned(), |current| current.to_string()),
+        name = .name.escaped()
     )]
     #[non_exhaustive]
     Unknown {
@@ -134,7 +141,8 @@ pub enum FenceError {
     /// not checked. The token was not checked, so don't write.
     #[error(
         "fencing token of named lock `{name}` can't be checked: the table `named_lock_fences` has an old format: {source}; \
-         run `diesel_named_lock::migration::MIGRATIONS` or the SQL of `named-lock init`, which keep all tokens"
+         run `diesel_named_lock::migration::MIGRATIONS` or the SQL of `named-lock init`, which keep all tokens",
+        name = .name.escaped()
     )]
     #[non_exhaustive]
     OutdatedTable {

@@ -55,7 +55,10 @@ pub enum JobError {
     Lock(#[from] NamedLockError),
 
     /// The interval is zero or too long. No I/O took place.
-    #[error("job `{job}` has not run: invalid interval {given:?}: must be greater than zero and at most 1000 years")]
+    #[error(
+        "job `{job}` has not run: invalid interval {given:?}: must be greater than zero and at most 1000 years",
+        job = .job.escaped()
+    )]
     #[non_exhaustive]
     InvalidInterval {
         /// The job.
@@ -65,7 +68,10 @@ pub enum JobError {
     },
 
     /// The time that was passed to `retry_abandoned_after` is too long. No I/O took place.
-    #[error("job `{job}` has not run: invalid time {given:?} for `retry_abandoned_after`: must be at most 1000 years")]
+    #[error(
+        "job `{job}` has not run: invalid time {given:?} for `retry_abandoned_after`: must be at most 1000 years",
+        job = .job.escaped()
+    )]
     #[non_exhaustive]
     InvalidRetryTime {
         /// The job.
@@ -80,7 +86,8 @@ pub enum JobError {
         excerpt(.key),
         .key.len(),
         if key.is_empty() { "" } else { "; shorten it, for example with `LockName::hashed`" },
-        max = MAX_KEY_BYTES
+        max = MAX_KEY_BYTES,
+        job = .job.escaped()
     )]
     #[non_exhaustive]
     InvalidKey {
@@ -94,7 +101,8 @@ pub enum JobError {
     /// closure has not run.
     #[error(
         "job `{job}` has not run: the connection has no database, or that has no table `named_lock_ledger` that this \
-         account may see; {CREATE_LEDGER}; grant `SELECT, INSERT, UPDATE ON named_lock_ledger`"
+         account may see; {CREATE_LEDGER}; grant `SELECT, INSERT, UPDATE ON named_lock_ledger`",
+        job = .job.escaped()
     )]
     #[non_exhaustive]
     NoLedger {
@@ -110,7 +118,7 @@ pub enum JobError {
     /// server may have rolled back that transaction.
     ///
     /// If the connection broke while the start was being written, the ledger may show an abandoned run.
-    #[error("job `{job}` has not run: its ledger can't be read or written: {source}")]
+    #[error("job `{job}` has not run: its ledger can't be read or written: {source}", job = .job.escaped())]
     #[non_exhaustive]
     Ledger {
         /// The job.
@@ -144,7 +152,8 @@ pub enum JobError {
     ///   lost.
     #[error(
         "job `{job}` has run and succeeded, but its ledger did not confirm that: {source}; the job may run again; to \
-         prevent that, see docs/jobs.md#recording-a-success-by-hand in diesel-named-lock"
+         prevent that, see docs/jobs.md#recording-a-success-by-hand in diesel-named-lock",
+        job = .job.escaped()
     )]
     #[non_exhaustive]
     NotRecorded {
@@ -156,7 +165,7 @@ pub enum JobError {
     },
 
     /// A period, an offset or a limit of retries is invalid, or two options conflict. No I/O took place.
-    #[error("job `{job}` has not run: {reason}")]
+    #[error("job `{job}` has not run: {reason}", job = .job.escaped())]
     #[non_exhaustive]
     InvalidOptions {
         /// The job.
@@ -171,7 +180,8 @@ pub enum JobError {
         "job `{job}` has not run: the table `named_lock_ledger` needs an upgrade, which keeps all rows; run this \
          crate's migration `00000000000004-namedlock_upgrade_named_lock_ledger` \
          (`diesel_named_lock::migration::MIGRATIONS`, feature `migrations`, or the SQL in its folder `migrations/`), \
-         or `named-lock init --apply` if that migration is already recorded"
+         or `named-lock init --apply` if that migration is already recorded",
+        job = .job.escaped()
     )]
     #[non_exhaustive]
     OutdatedLedger {
@@ -193,7 +203,8 @@ pub enum JobError {
         "job `{job}` has not run for key {:?}: another run holds its lock{}; try again, wait longer, or use a lock per key \
          on all machines",
         excerpt(.key),
-        held_by(.holder)
+        held_by(.holder),
+        job = .job.escaped()
     )]
     #[non_exhaustive]
     OtherKeyRunning {
@@ -214,7 +225,8 @@ pub enum JobError {
     #[error(
         "job `{job}` has not run: {}{}; fix the cause, then make it due or allow more attempts",
         .next.map_or_else(String::new, |next| format!("not due before {}, by the server's clock: ", format_rfc3339_seconds(next))),
-        given_up(.key, *.attempts)
+        given_up(.key, *.attempts),
+        job = .job.escaped()
     )]
     #[non_exhaustive]
     GivenUp {

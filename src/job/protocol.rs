@@ -265,7 +265,7 @@ impl SingletonJob {
         let start = Instant::now();
         let broken = |source| NamedLockError::Broken { name: self.lock_name(), source };
         let limit = longest_idle_time::<D, C>(conn).await.map_err(broken)?;
-        Ok((Watch::new(start, limit, format!("job `{}`", self.name())), MAX_PING_INTERVAL.min(limit / 3)))
+        Ok((Watch::new(start, limit, format!("job `{}`", self.name().escaped())), MAX_PING_INTERVAL.min(limit / 3)))
     }
 
     /// Records the closure's success or failure in the ledger, and returns the outcome of the run.
@@ -299,11 +299,11 @@ impl SingletonJob {
     pub(super) async fn record_failure<D: Driver<C>, C>(&self, conn: &mut C, started: &Started, text: String) {
         let recorded = self.record_end::<D, C>(conn, started, Some(ledger::storable_error(&text))).await;
         if let Err(error) = &recorded {
-            warn!(target: TARGET, "job `{}`: could not record the run's result: {error}", self.name());
+            warn!(target: TARGET, "job `{}`: could not record the run's result: {error}", self.name().escaped());
         }
         let JobRun { key, attempt, .. } = &started.run;
         if self.policy.is_last_attempt(*attempt) || recorded.is_ok() && self.policy.is_last_if_failed(*attempt) {
-            warn!(target: TARGET, "job `{}`: {}", self.name(), given_up(key, *attempt));
+            warn!(target: TARGET, "job `{}`: {}", self.name().escaped(), given_up(key, *attempt));
         }
     }
 
@@ -324,7 +324,7 @@ impl SingletonJob {
         if let Some(lock) = self.key_lock().filter(|_| started.is_in_job_row)
             && let Err(failed) = ledger::update::<D, C>(conn, &sql::end_in_job_row(rows.job, &lock, error)).await
         {
-            warn!(target: TARGET, "job `{}`: could not copy the key's result to the job's status: {}", rows.job, failed.error);
+            warn!(target: TARGET, "job `{}`: could not copy the key's result to the job's status: {}", self.name().escaped(), failed.error);
         }
         Ok(())
     }
@@ -355,7 +355,7 @@ impl SingletonJob {
             // The caller gets the closure's own error, which only shows that the connection is gone. Log the loss, so
             // that the idle limit is reported as a possible cause.
             if section.value.is_err() {
-                warn!(target: TARGET, "job `{}`: {error}", self.name());
+                warn!(target: TARGET, "job `{}`: {error}", self.name().escaped());
             }
         }
         section.value.and_then(|_| Err(JobError::from(error).into()))

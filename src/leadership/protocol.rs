@@ -116,7 +116,7 @@ impl Election {
             if left.is_zero() || !error.is_transient() {
                 return Err(error.with_total_wait(start.elapsed()));
             }
-            warn!(target: TARGET, "the campaign for named lock `{}` continues after an error: {error}", self.name());
+            warn!(target: TARGET, "the campaign for named lock `{}` continues after an error: {error}", self.name().escaped());
             K::Driver::pause(backoff.next().min(left)).await;
         }
     }
@@ -137,7 +137,7 @@ impl Election {
             match candidate.acquire(conn, left.min(self.idle_limit), was_checked).await? {
                 Ok(guard) => break guard,
                 Err(failed) if failed.error.is_timeout() && self.idle_limit < left => {
-                    (conn, was_checked) = (failed.conn, true)
+                    (conn, was_checked) = (failed.into_parts().0, true)
                 }
                 Err(failed) => return Err(failed.error.into()),
             }
@@ -196,13 +196,13 @@ impl Election {
                 Ok(watched) => break watched,
                 // The server's own `wait_timeout` is shorter than the idle limit, so retry with a ping interval that is
                 // based on `wait_timeout`.
-                Err(KeepAliveError::InvalidInterval { guard: returned, longest, .. }) => {
-                    (guard, limit) = (*returned, longest.expect("the interval is not zero"));
+                Err(refused @ KeepAliveError::InvalidInterval { longest, .. }) => {
+                    (guard, limit) = (refused.into_guard(), longest.expect("the interval is not zero"));
                 }
                 Err(KeepAliveError::Database { source, .. }) => return Err(self.broken_error(source)),
             }
         };
-        debug!(target: TARGET, connection; "elected leader for named lock `{}` on connection {connection}", self.name());
+        debug!(target: TARGET, connection; "elected leader for named lock `{}` on connection {connection}", self.name().escaped());
         Ok((
             watched,
             Term {

@@ -33,7 +33,7 @@ pub(crate) struct Requests {
 /// `lost_for` is `None`, which means that the lock was not lost.
 pub(crate) fn warn_if_continued_after_loss(name: &LockName, connection: ConnectionId, lost_for: Option<Duration>) {
     if let Some(lost_for) = lost_for {
-        let connection = connection.get();
+        let (name, connection) = (name.escaped(), connection.get());
         warn!(
             target: TARGET, lost_for:?, connection;
             "the leader for named lock `{name}` on connection {connection} continued for {lost_for:.3?} after the loss of the lock was noticed"

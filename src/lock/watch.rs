@@ -252,7 +252,7 @@ pub(crate) async fn watch_guard<D: Driver<C>, C, G: DerefMut<Target = C>>(
         Ok(Some(longest)) if interval < longest => {
             Ok((guard, Watch::new(start, longest, format!("{names} on connection {connection_id}")).into()))
         }
-        Ok(longest) => Err(KeepAliveError::InvalidInterval { guard: guard.into(), interval, longest }),
-        Err(source) => Err(KeepAliveError::Database { guard: guard.into(), source }),
+        Ok(longest) => Err(KeepAliveError::InvalidInterval { guard: Box::new(guard.into()), interval, longest }),
+        Err(source) => Err(KeepAliveError::Database { guard: Box::new(guard.into()), source }),
     }
 }

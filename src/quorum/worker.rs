@@ -378,18 +378,18 @@ where
         // The wait for the lock may have been long, but the session was not idle during it. Schedule the next check
         // from now.
         self.last_activity = Instant::now();
-        match acquired {
+        match acquired.map_err(GuardError::into_parts) {
             Ok(guard) => {
                 self.state = ConnectionState::Locked(Box::new(guard));
                 Reply::Granted
             }
-            Err(refused) if refused.error.is_timeout() => {
-                self.state = ConnectionState::Connected(refused.conn);
+            Err((conn, error)) if error.is_timeout() => {
+                self.state = ConnectionState::Connected(conn);
                 Reply::Busy
             }
-            Err(refused) => {
-                self.discard(refused.conn);
-                failed(failure_reason(&refused.error))
+            Err((conn, error)) => {
+                self.discard(conn);
+                failed(failure_reason(&error))
             }
         }
     }
@@ -398,14 +398,14 @@ where
         let ConnectionState::Locked(guard) = std::mem::replace(&mut self.state, ConnectionState::NoConnection) else {
             return failed("its session was lost");
         };
-        let (conn, left_open) = match guard.release_quietly() {
+        let (conn, left_open) = match guard.release_quietly().map_err(GuardError::into_parts) {
             Ok(conn) => (conn, None),
             // The open transaction was rolled back, and the lock was held until the release, so this still counts as a
             // confirmation.
-            Err(GuardError { conn, error: error @ NamedLockError::TransactionLeftOpen { .. } }) => (conn, Some(error)),
-            Err(failure) => {
-                self.discard(failure.conn);
-                return failed(failure_reason(&failure.error));
+            Err((conn, error @ NamedLockError::TransactionLeftOpen { .. })) => (conn, Some(error)),
+            Err((conn, error)) => {
+                self.discard(conn);
+                return failed(failure_reason(&error));
             }
         };
         self.state = ConnectionState::Connected(conn);
@@ -463,7 +463,7 @@ where
     fn describe(&mut self) -> NodeState {
         let ConnectionState::Connected(conn) = &mut self.state else { return NodeState::NotAsked };
         match ready(describe_holder::<Blocking, _>(conn, self.shared.name())) {
-            Ok(Some(session)) => NodeState::HeldBy(Box::new(session)),
+            Ok(Some(session)) => NodeState::HeldBy(session.for_error()),
             Ok(None) => NodeState::Free,
             Err(error) => NodeState::Failed(error.to_string()),
         }
@@ -485,7 +485,7 @@ where
                 Err(failure) => {
                     let (name, reason) = (&self.node.name, failure_reason(&failure.error));
                     warn!(target: TARGET, node = name.as_str(); "{} on node `{name}`: {reason}", self.shared.lock.locks());
-                    self.discard(failure.conn);
+                    self.discard(failure.into_parts().0);
                 }
             },
             ConnectionState::NoConnection | ConnectionState::Lent(..) => {}

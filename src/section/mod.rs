@@ -35,6 +35,7 @@
 
 mod abort;
 pub(crate) mod acquire;
+pub(crate) mod after_panic;
 pub(crate) mod clean;
 pub(crate) mod idle_limit;
 pub(crate) mod kill;

@@ -332,7 +332,7 @@ fn interrupted(name: &LockName, deadline: Deadline) -> NamedLockError {
 }
 
 fn warn_of_extra_slot(slots: &Slots, session: ConnectionId) {
-    let (beyond, count, connection) = (&slots.beyond, slots.slots().len(), session.get());
+    let (beyond, count, connection) = (slots.beyond.escaped(), slots.slots().len(), session.get());
     warn!(
         target: TARGET, connection;
         "`{beyond}` is held by connection {connection}, although there are {count} permits: another program uses a larger number, so more sections than that may run at once"

@@ -324,9 +324,9 @@ fn a_guard_reports_the_abort_and_its_pings_kill_the_session() {
 
     let guard = in_transaction();
     aborter.abort();
-    let mut failed = guard.release().map(drop).unwrap_err();
-    assert_eq!(Outcome::of(Err(failed.error.into()), failed.conn.still_holds(&name)), Reported);
-    drop(failed.conn);
+    let (mut conn, error) = guard.release().map(drop).unwrap_err().into_parts();
+    assert_eq!(Outcome::of(Err(error.into()), conn.still_holds(&name)), Reported);
+    drop(conn);
 
     let mut guard = in_transaction();
     guard.set_instrumentation(aborter.before_statement(2));

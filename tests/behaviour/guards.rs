@@ -14,7 +14,9 @@ use diesel::{
     result::Error,
     sql_query,
 };
-use diesel_named_lock::{ConnectionId, GuardError, LockName, NamedLock, NamedLockError, NamedLockExt, NamedLockGuard};
+use diesel_named_lock::{
+    ConnectionId, LockName, NamedLock, NamedLockError, NamedLockExt, NamedLockGuard, pool::NamedLockPool,
+};
 use log::Level;
 
 use testkit::{backend::Db, backend::DbConnection, common::*, logged::logged, unfinished::Unfinished};
@@ -80,44 +82,47 @@ fn a_lock_is_free_after_a_panic_that_drops_its_guard() {
     assert_healthy(&pool, &name);
 }
 
-/// Checks a limit that `docs/guards.md` states.
 #[test]
-fn after_a_caught_panic_in_a_transaction_the_next_one_returns_ok_but_is_not_stored_as_with_diesel_alone() {
-    let (table, name) = (Unfinished::on(server()), unique_name("guard_caught"));
-    let panics = |_: &mut DbConnection| -> QueryResult<()> { panic_on_purpose() };
-    let insert = |conn: &mut DbConnection| conn.batch_execute(&table.insert());
+fn a_panic_in_a_guards_transaction_is_rolled_back_so_that_later_writes_are_stored() {
+    let (lock, locks) = (lock(&unique_name("guard_caught")), NamedLockPool::new(pool_of_one()));
+    let [half, plain, pooled] = [(); 3].map(|()| Unfinished::on(server()));
+    let panics = |conn: &mut DbConnection| {
+        conn.batch_execute(&half.insert())?;
+        conn.transaction(|_| -> QueryResult<()> { panic_on_purpose() })
+    };
 
-    let mut alone = connect();
-    catch_unwind(AssertUnwindSafe(|| alone.transaction(panics))).unwrap_err();
-    alone.transaction(insert).unwrap();
-    drop(alone);
-    assert_eq!(table.stored(), 0, "Diesel alone");
-
-    let mut guard = lock(&name).acquire(connect()).unwrap();
+    let mut guard = lock.acquire(connect()).unwrap();
     catch_unwind(AssertUnwindSafe(|| guard.transaction(panics))).unwrap_err();
-    guard.transaction(insert).unwrap();
-    let GuardError { error, .. } = guard.release().map(drop).unwrap_err();
-    assert!(matches!(error, NamedLockError::TransactionLeftOpen { .. }), "{error:?}");
-    assert_eq!(table.stored(), 0);
+    guard.batch_execute(&plain.insert()).unwrap();
+    guard.release().unwrap();
+
+    let mut guard = locks.acquire(&lock).unwrap();
+    catch_unwind(AssertUnwindSafe(|| guard.transaction(|conn| panics(conn)))).unwrap_err();
+    guard.transaction(|conn| conn.batch_execute(&pooled.insert())).unwrap();
+    guard.release().unwrap();
+    assert_eq!([half, plain, pooled].map(|table| table.stored()), [0, 1, 1]);
 }
 
-/// Checks the advice in `docs/guards.md`.
 #[test]
-fn after_a_caught_panic_a_new_guard_or_a_new_section_stores_its_transaction() {
-    let (pool, lock) = (pool_of_one(), lock(&unique_name("guard_anew")));
-    let panics = |_: &mut PooledConnection<Manager>| -> QueryResult<()> { panic_on_purpose() };
-    let tables = [(); 2].map(|()| Unfinished::on(server()));
-
-    let mut guard = lock.acquire(pool.get().unwrap()).unwrap();
+fn a_panic_in_a_guards_nested_transaction_keeps_the_enclosing_one() {
+    let [outer, inner] = [(); 2].map(|()| Unfinished::on(server()));
+    let mut guard = lock(&unique_name("guard_nested")).acquire(connect()).unwrap();
+    begin(&mut *guard).unwrap();
+    guard.batch_execute(&outer.insert()).unwrap();
+    let panics = |conn: &mut DbConnection| conn.batch_execute(&inner.insert()).map(|()| panic_on_purpose());
     catch_unwind(AssertUnwindSafe(|| guard.transaction(panics))).unwrap_err();
-    drop(guard);
-    let mut guard = lock.acquire(pool.get().unwrap()).unwrap();
-    guard.transaction(|conn| conn.batch_execute(&tables[0].insert())).unwrap();
+    <DbConnection as Connection>::TransactionManager::commit_transaction(&mut *guard).unwrap();
+    guard.release().unwrap();
+    assert_eq!([outer, inner].map(|table| table.stored()), [1, 0]);
+}
 
-    let mut conn = guard.release().unwrap();
-    catch_unwind(AssertUnwindSafe(|| lock.run_transaction(&mut conn, panics))).unwrap_err();
-    lock.run_transaction(&mut conn, |conn| conn.batch_execute(&tables[1].insert())).unwrap();
-    assert_eq!(tables.map(|table| table.stored()), [1, 1]);
+#[test]
+fn the_errors_of_a_guard_convert_to_anyhow() {
+    let name = unique_name("guard_anyhow");
+    let watch = |interval| anyhow::Ok(lock(&name).no_wait().acquire(connect())?.keep_alive(interval)?);
+    assert!(watch(Duration::ZERO).unwrap_err().to_string().contains("invalid interval"));
+    let _elsewhere = hold_elsewhere(&name);
+    assert!(watch(NEVER).unwrap_err().to_string().contains("was not free"));
 }
 
 #[test]
@@ -148,7 +153,7 @@ fn a_forgotten_guard_keeps_its_lock_and_never_returns_its_connection_to_the_pool
 fn a_timeout_returns_the_connection_and_names_the_holder() {
     let (mut conn, name) = (connect(), unique_name("guard_busy"));
     let (elsewhere, own_id) = (hold_elsewhere(&name), id(&mut conn));
-    let GuardError { mut conn, error } = lock(&name).no_wait().acquire(conn).unwrap_err();
+    let (mut conn, error) = lock(&name).no_wait().acquire(conn).unwrap_err().into_parts();
     let NamedLockError::Timeout { holder: Some(found), .. } = &error else { panic!("{error:?}") };
     assert_eq!(found.connection_id, ConnectionId::from(elsewhere.id));
     assert_eq!(id(&mut conn), own_id);
@@ -182,7 +187,7 @@ fn an_open_transaction_is_rolled_back_and_reported_by_the_release() {
     let mut guard = lock(&name).acquire(connect()).unwrap();
     begin(&mut *guard).unwrap();
     sql_query(format!("INSERT INTO {table} VALUES (1)")).execute(&mut *guard).unwrap();
-    let GuardError { mut conn, error } = guard.release().err().unwrap();
+    let (mut conn, error) = guard.release().err().unwrap().into_parts();
     assert!(matches!(error, NamedLockError::TransactionLeftOpen { depth: Some(1), .. }), "{error:?}");
     assert_free(&name);
     assert_eq!(number(&mut conn, &format!("SELECT COUNT(*) AS number FROM {table}")), Some(0));
@@ -256,7 +261,7 @@ fn acquiring_an_already_held_lock_fails_unless_reentrant_and_leaves_it_held() {
     let name = unique_name("guard_already");
     let mut conn = connect();
     assert_eq!(get_lock(&mut conn, &name, 0), Some(1));
-    let GuardError { mut conn, error } = lock(&name).acquire(conn).unwrap_err();
+    let (mut conn, error) = lock(&name).acquire(conn).unwrap_err().into_parts();
     assert!(matches!(error, NamedLockError::AlreadyHeld { .. }), "{error:?}");
     assert_eq!(holder(&name), Some(id(&mut conn)));
     let guard = lock(&name).reentrant().acquire(conn).unwrap();
@@ -285,19 +290,19 @@ fn acquire_returns_the_connection_after_an_invalid_idle_limit_an_open_transactio
     let (mut conn, name) = (connect(), unique_name("guard_refused"));
     let own_id = id(&mut conn);
 
-    let GuardError { mut conn, error } = lock(&name).idle_limit(Duration::ZERO).acquire(conn).unwrap_err();
+    let (mut conn, error) = lock(&name).idle_limit(Duration::ZERO).acquire(conn).unwrap_err().into_parts();
     assert!(matches!(error, NamedLockError::InvalidIdleLimit(_)), "{error:?}");
     assert_eq!(id(&mut conn), own_id);
 
     begin(&mut conn).unwrap();
-    let GuardError { mut conn, error } = lock(&name).acquire(conn).unwrap_err();
+    let (mut conn, error) = lock(&name).acquire(conn).unwrap_err().into_parts();
     assert!(matches!(error, NamedLockError::OpenTransaction { depth: 1, .. }), "{error:?}");
     assert_eq!(id(&mut conn), own_id);
     AnsiTransactionManager::rollback_transaction(&mut conn).expect("the transaction is still open");
 
     kill(own_id);
     wait_until("the killed session to be gone", || !is_alive(own_id));
-    let GuardError { mut conn, error } = lock(&name).acquire(conn).unwrap_err();
+    let (mut conn, error) = lock(&name).acquire(conn).unwrap_err().into_parts();
     assert!(matches!(error, NamedLockError::Broken { .. }), "{error:?}");
     assert!(sql_query("DO 0").execute(&mut conn).is_err(), "the dead connection is returned");
     assert_free(&name);

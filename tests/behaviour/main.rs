@@ -17,6 +17,7 @@ mod guards;
 mod hooks;
 mod hooks_at_errors;
 mod idle_limit;
+mod ignored_deadlocks;
 mod ignored_mark;
 mod interrupted;
 mod interrupted_repeatedly;

@@ -64,9 +64,9 @@ fn guarded(fixture: &Fixture, lock: &NamedLock, conn: Checkout, meanwhile: impl 
     let guard = lock.acquire(conn).unwrap_or_else(|failed| panic!("{failed}"));
     let watched = guard.keep_alive(PING_INTERVAL).unwrap_or_else(|failed| panic!("{failed}"));
     meanwhile(&watched);
-    let (outcome, conn) = match watched.into_guard().release() {
+    let (outcome, conn) = match watched.into_guard().release().map_err(GuardError::into_parts) {
         Result::Ok(conn) => (Ok, conn),
-        Err(GuardError { conn, error }) => (Outcome::of(&error), conn),
+        Err((conn, error)) => (Outcome::of(&error), conn),
     };
     fixture.record_outcome(outcome);
     conn

@@ -5,6 +5,7 @@ mod async_setup;
 mod copied;
 mod jobs;
 mod leader;
+mod leaks;
 mod migrations;
 mod nonblocking;
 mod proxies;

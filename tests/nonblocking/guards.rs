@@ -5,12 +5,12 @@ use std::{mem, time::Duration};
 use diesel::{QueryResult, result::Error, sql_query};
 use diesel_async::{RunQueryDsl, SimpleAsyncConnection, pooled_connection::bb8::Pool};
 use diesel_named_lock::{
-    GuardError, NamedLockError,
-    nonblocking::{NamedLock, NamedLockExt, OwnedConnection},
+    NamedLockError,
+    nonblocking::{NamedLock, NamedLockExt, OwnedConnection, pool::NamedLockPool},
 };
 use testkit::nonblocking::polling::async_driver_url;
 use testkit::{
-    backend::Db,
+    backend::{AsyncDbConnection, Db},
     common::{
         AMPLE_TIME, assert_free, assert_free_soon, hold_elsewhere, holder, is_alive, is_in_state, kill,
         panic_on_purpose, server, unique_name, wait_until,
@@ -79,7 +79,7 @@ async fn dropping_a_waiting_acquire_ends_its_session() {
 async fn acquiring_a_busy_lock_returns_the_connection_in_the_error() {
     let (name, mut conn) = (unique_name("busy"), connect().await);
     let (id, elsewhere) = (id(&mut conn).await, hold_elsewhere(&name));
-    let GuardError { mut conn, error, .. } = NamedLock::new(&*name).unwrap().no_wait().acquire(conn).await.unwrap_err();
+    let (mut conn, error) = NamedLock::new(&*name).unwrap().no_wait().acquire(conn).await.unwrap_err().into_parts();
     match error {
         NamedLockError::Timeout { holder: Some(holder), .. } => assert_eq!(holder.connection_id.get(), elsewhere.id),
         other => panic!("{other:?}"),
@@ -105,7 +105,7 @@ async fn a_transaction_left_open_is_rolled_back_and_reported_at_the_release() {
     let mut guard = NamedLock::new(&*name).unwrap().acquire(conn).await.unwrap();
     begin(&mut *guard).await.unwrap();
     sql_query(format!("INSERT INTO {table} VALUES (1)")).execute(&mut *guard).await.unwrap();
-    let GuardError { mut conn, error, .. } = guard.release().await.map(drop).unwrap_err();
+    let (mut conn, error) = guard.release().await.map(drop).unwrap_err().into_parts();
     assert!(matches!(error, NamedLockError::TransactionLeftOpen { depth: Some(1), .. }), "{error:?}");
     assert_free(&name);
     // Run the query in the session that inserted the row, because that session would see the row even if the
@@ -141,34 +141,26 @@ async fn a_leaked_guard_keeps_its_lock_and_its_connection_never_returns_to_the_p
     kill(id);
 }
 
-/// Checks a limit that `docs/guards.md` states.
 #[tokio::test]
-async fn after_a_caught_panic_in_a_transaction_the_next_one_returns_ok_but_is_not_stored() {
-    let table = Unfinished::on(server());
-    let mut guard = NamedLock::new(unique_name("caught")).unwrap().acquire(connect().await).await.unwrap();
-    assert!(panics(guard.transaction(async |_| -> QueryResult<()> { panic_on_purpose() })).await);
-    guard.transaction(async |conn| conn.batch_execute(&table.insert()).await).await.unwrap();
-    let GuardError { error, .. } = guard.release().await.map(drop).unwrap_err();
-    assert!(matches!(error, NamedLockError::TransactionLeftOpen { .. }), "{error:?}");
-    assert_eq!(table.stored(), 0);
-}
+async fn a_panic_in_a_guards_transaction_is_rolled_back_so_that_later_writes_are_stored() {
+    let (lock, locks) = (NamedLock::new(unique_name("caught")).unwrap(), NamedLockPool::new(bb8_of(1).await));
+    let [half, plain, pooled] = [(); 3].map(|()| Unfinished::on(server()));
+    async fn write_and_panic(conn: &mut AsyncDbConnection, insert: String) -> QueryResult<()> {
+        conn.batch_execute(&insert).await?;
+        begin(conn).await?;
+        panic_on_purpose()
+    }
 
-/// Checks the advice in `docs/guards.md`.
-#[tokio::test]
-async fn after_a_caught_panic_a_new_guard_or_a_new_section_stores_its_transaction() {
-    let (pool, lock) = (bb8_of(1).await, NamedLock::new(unique_name("anew")).unwrap().timeout(AMPLE_TIME));
-    let tables = [(); 2].map(|()| Unfinished::on(server()));
+    let mut guard = lock.acquire(connect().await).await.unwrap();
+    assert!(panics(guard.transaction(async |conn| write_and_panic(conn, half.insert()).await)).await);
+    guard.batch_execute(&plain.insert()).await.unwrap();
+    guard.release().await.unwrap();
 
-    let mut guard = lock.acquire(pool.get_owned().await.unwrap()).await.unwrap();
-    assert!(panics(guard.transaction(async |_| -> QueryResult<()> { panic_on_purpose() })).await);
-    drop(guard);
-    let mut guard = lock.acquire(pool.get_owned().await.unwrap()).await.unwrap();
-    guard.transaction(async |conn| conn.batch_execute(&tables[0].insert()).await).await.unwrap();
-
-    let mut conn = guard.release().await.unwrap();
-    assert!(panics(lock.run_transaction(&mut conn, async |_| -> QueryResult<()> { panic_on_purpose() })).await);
-    lock.run_transaction(&mut conn, async |conn| conn.batch_execute(&tables[1].insert()).await).await.unwrap();
-    assert_eq!(tables.map(|table| table.stored()), [1, 1]);
+    let mut guard = locks.acquire(&lock).await.unwrap();
+    assert!(panics(guard.transaction(async |conn| write_and_panic(conn, half.insert()).await)).await);
+    guard.transaction(async |conn| conn.batch_execute(&pooled.insert()).await).await.unwrap();
+    guard.release().await.unwrap();
+    assert_eq!([half, plain, pooled].map(|table| table.stored()), [0, 1, 1]);
 }
 
 /// bb8 spawns a task to replace a closed connection, and spawning needs a runtime.

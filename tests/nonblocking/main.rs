@@ -18,6 +18,7 @@ mod each_statement;
 #[cfg(feature = "bb8")]
 mod first_poll;
 mod guards;
+mod ignored_deadlocks;
 mod interrupted;
 mod logging;
 mod mobc;

@@ -45,6 +45,11 @@ fn depth_with_test<C: AnyConnection>(conn: &mut C) -> QueryResult<u32> {
     Ok(status(conn).transaction_depth()?.map_or(0, Into::into))
 }
 
+/// The async version of [`super::is_aborted`].
+pub(crate) fn is_aborted<C: AnyConnection>(conn: &mut C) -> bool {
+    super::requires_rollback(status(conn))
+}
+
 /// Makes Diesel believe that no transaction is open.
 pub(crate) fn set_no_transaction<C: AnyConnection>(conn: &mut C) {
     *status(conn) = TransactionManagerStatus::default();

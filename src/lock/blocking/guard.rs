@@ -74,17 +74,6 @@ impl NamedLock {
     /// }
     /// ```
     ///
-    /// This method takes the connection by value. On failure, the error contains the connection, and is therefore not
-    /// `Sync`. To use the error with `anyhow`, first convert it to a [`NamedLockError`]:
-    ///
-    /// ```no_run
-    /// # use diesel_named_lock::{NamedLock, NamedLockError};
-    /// # fn import(lock: NamedLock, conn: diesel::MysqlConnection) -> anyhow::Result<()> {
-    /// let guard = lock.acquire(conn).map_err(NamedLockError::from)?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
     /// # Errors
     ///
     /// Returns a [`GuardError`] if the lock was not acquired. The error contains the connection and a
@@ -92,9 +81,10 @@ impl NamedLock {
     /// A [re-entrant](Self::reentrant) lock inside a transaction can also fail with `Database`. After a failure, none
     /// of the locks that this call acquired is still held.
     pub fn acquire<C: AnyConnection>(&self, conn: C) -> Result<NamedLockGuard<C>, GuardError<C>> {
-        self.acquire_without_holder_query(conn).map_err(|GuardError { mut conn, error }| {
+        self.acquire_without_holder_query(conn).map_err(|failed| {
+            let (mut conn, error) = failed.into_parts();
             let error = section::with_holder(error, &mut conn);
-            GuardError { conn, error }
+            GuardError::new(conn, error)
         })
     }
 
@@ -106,11 +96,11 @@ impl NamedLock {
     ) -> Result<NamedLockGuard<C>, GuardError<C>> {
         let request = match self.request() {
             Ok(request) => request,
-            Err(error) => return Err(GuardError { conn, error }),
+            Err(error) => return Err(GuardError::new(conn, error)),
         };
         match section::begin(Owned(conn), self.locks().clone(), request) {
             Ok(active) => Ok(NamedLockGuard { active: Some(active) }),
-            Err((Owned(conn), error)) => Err(GuardError { conn, error }),
+            Err((Owned(conn), error)) => Err(GuardError::new(conn, error)),
         }
     }
 }
@@ -133,7 +123,7 @@ impl<C: AnyConnection> NamedLockGuard<C> {
         let (Owned(conn), section) = self.active.take().expect(NOT_RELEASED).finish(());
         match section.error {
             None => Ok(conn),
-            Some(error) => Err(GuardError { conn, error }),
+            Some(error) => Err(GuardError::new(conn, error)),
         }
     }
 
@@ -146,12 +136,13 @@ impl<C: AnyConnection> NamedLockGuard<C> {
     /// With [your own `Instrumentation`](crate::docs::transactions#with-your-own-instrumentation), the crate can't see
     /// that a query has failed directly on the guard, so clear the cache yourself before that query runs again.
     ///
-    /// If you catch a panic of `work`, [drop the guard](crate::docs::guards#when-a-guard-is-dropped). The transaction
-    /// stays open after the panic, so the guard's next `transaction` would return `Ok` without being stored.
+    /// If `work` panics, the transaction is rolled back before the panic resumes, so the guard stays usable.
     ///
     /// # Errors
     ///
-    /// Returns the error of `work`, and Diesel's own errors from `BEGIN`, `COMMIT` and `ROLLBACK TO SAVEPOINT`.
+    /// Returns the error of `work`, and Diesel's own errors from `BEGIN`, `COMMIT` and `ROLLBACK TO SAVEPOINT`. If
+    /// `work` ignores a deadlock, the error is a Diesel error that wraps
+    /// [`TransactionAborted`](NamedLockError::TransactionAborted).
     pub fn transaction<T, E, F>(&mut self, work: F) -> Result<T, E>
     where
         E: From<diesel::result::Error>,
@@ -234,7 +225,7 @@ impl<C: AnyConnection> NamedLockGuard<C> {
         let (Owned(conn), _, section) = self.active.take().expect(NOT_RELEASED).finish_quietly(());
         match section.error {
             None => Ok(conn),
-            Some(error) => Err(GuardError { conn, error }),
+            Some(error) => Err(GuardError::new(conn, error)),
         }
     }
 

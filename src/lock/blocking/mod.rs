@@ -180,7 +180,9 @@ impl NamedLock {
     ///
     /// # Errors
     ///
-    /// Returns the same errors as [`run`](Self::run), and also Diesel's errors from `BEGIN` and `COMMIT`.
+    /// Returns the same errors as [`run`](Self::run), and also Diesel's errors from `BEGIN` and `COMMIT`. If `work`
+    /// ignores a deadlock, the error is a Diesel error that wraps
+    /// [`TransactionAborted`](NamedLockError::TransactionAborted).
     ///
     /// If this method returns [`Lost`](NamedLockError::Lost), **the transaction has already been committed**, so a
     /// retry would write the data twice. This does not apply to a `Lost` that `work` itself has returned. Nor does it
@@ -235,7 +237,7 @@ impl NamedLock {
         conn: &mut C,
         work: impl FnOnce(&mut C) -> Result<T, E>,
     ) -> Result<T, E> {
-        transaction(conn, self.prepares_transaction, work)
+        transaction(conn, self.locks().first(), self.prepares_transaction, work)
     }
 
     /// Runs a section like [`run`](Self::run), but with a closure that may return any type. The returned [`Section`]

@@ -3,7 +3,7 @@
 
 use std::{
     mem,
-    panic::{AssertUnwindSafe, catch_unwind},
+    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     time::{Duration, Instant},
 };
 
@@ -27,13 +27,14 @@ use crate::{
     name::{LockName, names::Names},
     section::{
         acquire::Request,
+        after_panic::Enclosing,
         kill::kill_own,
         log_line::{self, TARGET},
         outcome::Section,
         queries::{describe_holder, held_on},
         tracker::LockTracker,
     },
-    session::ConnectionId,
+    session::{ConnectionId, SessionInfo},
     statement::holder::ServerIncarnation,
 };
 
@@ -134,7 +135,13 @@ impl<P: BlockingAccess> ActiveSection<P> {
         work: impl FnOnce(&mut P::Target) -> Result<T, E>,
     ) -> Result<T, E> {
         self.clear_cache_if_failed();
-        let result = transaction(self.conn(), false, work);
+        let name = self.locks().first().clone();
+        let conn = self.conn();
+        let enclosing = Enclosing::of::<Blocking, _>(conn);
+        let result = catch_unwind(AssertUnwindSafe(|| transaction(conn, &name, false, work))).unwrap_or_else(|panic| {
+            ready(enclosing.roll_back_to::<Blocking, _>(conn));
+            resume_unwind(panic)
+        });
         self.note_result(&result);
         self.clear_cache_if_failed();
         result
@@ -380,7 +387,7 @@ pub(crate) fn is_held_by<C: AnyConnection>(
 /// error.
 pub(crate) fn with_holder<C: AnyConnection>(mut error: NamedLockError, conn: &mut C) -> NamedLockError {
     if let NamedLockError::Timeout { name, holder, .. } = &mut error {
-        *holder = ready(describe_holder::<Blocking, C>(conn, name)).ok().flatten().map(Box::new);
+        *holder = ready(describe_holder::<Blocking, C>(conn, name)).ok().flatten().map(SessionInfo::for_error);
     }
     error
 }

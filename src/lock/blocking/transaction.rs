@@ -8,6 +8,8 @@ use crate::{
         connection::AnyConnection,
         prepared_transaction, status,
     },
+    error::NamedLockError,
+    name::LockName,
     section::queries::{roll_back_after_failed_commit, roll_back_raw_sql},
 };
 
@@ -19,9 +21,11 @@ use crate::{
 /// Returns the error of `work`, even if the rollback then fails. The failed rollback is reported later, when the
 /// section releases its lock.
 ///
+/// Returns [`NamedLockError::TransactionAborted`] for the lock `name` if `work` returns `Ok` after a deadlock.
+///
 /// Returns Diesel's error if `BEGIN` or `COMMIT` fails. Also returns Diesel's error if a savepoint could not be rolled
 /// back, because the enclosing transaction might then commit what `work` has written.
-pub(crate) fn transaction<C, T, E, F>(conn: &mut C, is_prepared: bool, work: F) -> Result<T, E>
+pub(crate) fn transaction<C, T, E, F>(conn: &mut C, name: &LockName, is_prepared: bool, work: F) -> Result<T, E>
 where
     C: AnyConnection,
     E: From<Error>,
@@ -33,7 +37,12 @@ where
     let is_outermost = !is_test && status::depth(conn) == Ok(0);
     let (mut error, mut was_healthy) = (None, false);
     let work = |conn: &mut C| {
-        let value = work(conn).map_err(|work_error| {
+        let was_aborted = status::is_aborted(conn);
+        let mut value = work(conn);
+        if value.is_ok() && status::is_aborted(conn) && !was_aborted {
+            value = Err(Error::from(NamedLockError::TransactionAborted { name: name.clone() }).into());
+        }
+        let value = value.map_err(|work_error| {
             error = Some(work_error);
             Error::RollbackTransaction
         });

@@ -3,7 +3,6 @@
 use std::{
     fmt,
     ops::{Deref, DerefMut},
-    pin::pin,
     time::Duration,
 };
 
@@ -12,7 +11,7 @@ use super::{
     cancel::AnyOwnedConnection,
     keep_alive::{self, Watchable, WatchedGuard},
     section::{self, ActiveSection, Finished},
-    transaction::transaction,
+    transaction::guards_transaction,
     work::AsyncWork,
 };
 use crate::{
@@ -90,13 +89,13 @@ impl NamedLock {
         async move {
             let (names, request) = match lock.into_request() {
                 Ok(request) => request,
-                Err(error) => return Err(GuardError { conn, error }),
+                Err(error) => return Err(GuardError::new(conn, error)),
             };
             match section::begin(Owned(conn), names, request).await {
                 Ok(active) => Ok(NamedLockGuard(active)),
                 Err(failure) => {
                     let (Owned(conn), error) = failure.with_holder().await.into_parts();
-                    Err(GuardError { conn, error })
+                    Err(GuardError::new(conn, error))
                 }
             }
         }
@@ -121,7 +120,7 @@ impl<C: AnyOwnedConnection> NamedLockGuard<C> {
         let Finished { conn: Owned(conn), section, .. } = self.0.finish(()).await;
         match section.error {
             None => Ok(conn),
-            Some(error) => Err(GuardError { conn, error }),
+            Some(error) => Err(GuardError::new(conn, error)),
         }
     }
 
@@ -132,12 +131,13 @@ impl<C: AnyOwnedConnection> NamedLockGuard<C> {
     ///
     /// If you drop the future, the connection is closed, which frees the lock.
     ///
-    /// If you catch a panic of `work`, [drop the guard](crate::docs::guards#when-a-guard-is-dropped). The transaction
-    /// stays open after the panic, so the guard's next `transaction` would return `Ok` without being stored.
+    /// If `work` panics, the transaction is rolled back before the panic resumes, so the guard stays usable.
     ///
     /// # Errors
     ///
-    /// Returns the error of `work`, and Diesel's own errors from `BEGIN`, `COMMIT` and `ROLLBACK TO SAVEPOINT`.
+    /// Returns the error of `work`, and Diesel's own errors from `BEGIN`, `COMMIT` and `ROLLBACK TO SAVEPOINT`. If
+    /// `work` ignores a deadlock, the error is a Diesel error that wraps
+    /// [`TransactionAborted`](NamedLockError::TransactionAborted).
     pub fn transaction<'a, 'c, T, E, F>(&'c mut self, work: F) -> impl Future<Output = Result<T, E>> + Send
     where
         T: Send + 'a,
@@ -146,8 +146,7 @@ impl<C: AnyOwnedConnection> NamedLockGuard<C> {
             AsyncFnOnce(&'r mut C) -> Result<T, E> + AsyncWork<&'r mut C, Result<T, E>, Future: Send> + Send + 'a,
         'a: 'c,
     {
-        let scope = self.0.idle_scope();
-        async move { scope.run(pin!(transaction(self.0.conn(), work))).await }
+        guards_transaction(&mut self.0, work)
     }
 
     /// Queries the server to check whether the session currently holds all of the guard's locks. This takes one round

@@ -265,7 +265,9 @@ impl NamedLock {
     ///
     /// # Errors
     ///
-    /// Returns the same errors as [`run`](Self::run), and also Diesel's errors from `BEGIN` and `COMMIT`.
+    /// Returns the same errors as [`run`](Self::run), and also Diesel's errors from `BEGIN` and `COMMIT`. If `work`
+    /// ignores a deadlock, the error is a Diesel error that wraps
+    /// [`TransactionAborted`](NamedLockError::TransactionAborted).
     ///
     /// If this method returns [`Lost`](NamedLockError::Lost), **the transaction has already been committed**, so a
     /// retry would write the data twice. This does not apply to a `Lost` that `work` itself has returned. Nor does it
@@ -285,7 +287,8 @@ impl NamedLock {
             AsyncFnOnce(&'r mut C) -> Result<T, E> + AsyncWork<&'r mut C, Result<T, E>, Future: Send> + Send + 'a,
         'a: 'c,
     {
-        self.run(conn, async move |conn: &mut C| transaction(conn, work).await)
+        let name = self.names()[0].clone();
+        self.run(conn, async move |conn: &mut C| transaction(conn, &name, work).await)
     }
 
     /// Runs a section like [`run`](Self::run), but with a closure that may return any type. The returned [`Section`]

@@ -22,7 +22,7 @@ use crate::{
         acquire::Request, kill::kill_own, log_line, outcome::Section, queries::describe_holder,
         refusal::needs_other_connection, tracker::LockTracker,
     },
-    session::ConnectionId,
+    session::{ConnectionId, SessionInfo},
 };
 
 /// A section that holds its locks, on a connection that it borrows or owns. The caller must end the section explicitly,
@@ -94,7 +94,7 @@ impl<P: AsyncAccess> AcquireFailure<P> {
     pub(crate) async fn with_holder(mut self) -> Self {
         if let NamedLockError::Timeout { name, holder, .. } = &mut self.error {
             let (conn, _) = self.armed.parts();
-            *holder = describe_holder::<Nonblocking, _>(conn, name).await.ok().flatten().map(Box::new);
+            *holder = describe_holder::<Nonblocking, _>(conn, name).await.ok().flatten().map(SessionInfo::for_error);
         }
         self
     }

@@ -1,13 +1,24 @@
 //! Runs a transaction, and recovers if its `COMMIT` fails or its `ROLLBACK` is interrupted.
 
+use std::{panic::resume_unwind, pin::pin};
+
 use diesel::result::{Error, QueryResult};
 use diesel_async::TransactionManager;
 use scopeguard::ScopeGuard;
 
-use super::{cancel::poison, work::AsyncWork};
+use super::{
+    cancel::{AsyncAccess, poison},
+    section::ActiveSection,
+    work::{AsyncWork, catch_panic},
+};
 use crate::{
     driver::{connection::nonblocking::AnyConnection, nonblocking::Nonblocking, status::nonblocking as status},
-    section::queries::{roll_back_after_failed_commit, roll_back_raw_sql},
+    error::NamedLockError,
+    name::LockName,
+    section::{
+        after_panic::Enclosing,
+        queries::{roll_back_after_failed_commit, roll_back_raw_sql},
+    },
 };
 
 /// Runs `work` inside a transaction, like Diesel's `transaction`, but retries a `ROLLBACK` that `KILL QUERY` has
@@ -21,24 +32,50 @@ use crate::{
 /// Returns the error of `work`, even if the rollback then fails. The failed rollback is reported later, when the
 /// section releases its lock.
 ///
+/// Returns [`NamedLockError::TransactionAborted`] for the lock `name` if `work` returns `Ok` after a deadlock.
+///
 /// Returns Diesel's error if `BEGIN` or `COMMIT` fails. Also returns Diesel's error if a savepoint could not be rolled
 /// back, because the enclosing transaction might then commit what `work` has written.
-pub(crate) async fn transaction<C, T, E, F>(conn: &mut C, work: F) -> Result<T, E>
+pub(crate) async fn transaction<C, T, E, F>(conn: &mut C, name: &LockName, work: F) -> Result<T, E>
 where
     C: AnyConnection,
     T: Send,
     E: From<Error> + Send,
     for<'r> F: AsyncFnOnce(&'r mut C) -> Result<T, E> + AsyncWork<&'r mut C, Result<T, E>, Future: Send> + Send,
 {
-    // Close the connection if this future is dropped, but not if the drop is caused by a panic. After a panic, the
-    // transaction is rolled back when the section releases its lock.
+    // Close the connection if this future is dropped, but not if the drop is caused by a panic. After a panic, the guard
+    // or the release of the lock rolls the transaction back.
     let mut conn = scopeguard::guard_on_success(conn, poison);
-    let done = run(&mut **conn, work).await;
+    let done = run(&mut **conn, name, work).await;
     ScopeGuard::into_inner(conn);
     done
 }
 
-async fn run<C, T, E, F>(conn: &mut C, work: F) -> Result<T, E>
+/// Runs `work` inside a transaction on behalf of a guard. After a panic, rolls back before the panic resumes.
+pub(crate) async fn guards_transaction<P, T, E, F>(active: &mut ActiveSection<P>, work: F) -> Result<T, E>
+where
+    P: AsyncAccess,
+    T: Send,
+    E: From<Error> + Send,
+    for<'r> F: AsyncFnOnce(&'r mut P::Target) -> Result<T, E>
+        + AsyncWork<&'r mut P::Target, Result<T, E>, Future: Send>
+        + Send,
+{
+    let (name, scope, conn) = (active.locks().first().clone(), active.idle_scope(), active.conn());
+    let enclosing = Enclosing::of::<Nonblocking, _>(conn);
+    let outcome = scope
+        .run(pin!(async {
+            let outcome = catch_panic(transaction(&mut *conn, &name, work)).await;
+            if outcome.is_err() {
+                enclosing.roll_back_to::<Nonblocking, _>(conn).await;
+            }
+            outcome
+        }))
+        .await;
+    outcome.unwrap_or_else(|panic| resume_unwind(panic))
+}
+
+async fn run<C, T, E, F>(conn: &mut C, name: &LockName, work: F) -> Result<T, E>
 where
     C: AnyConnection,
     T: Send,
@@ -49,7 +86,12 @@ where
     // panic on the next such statement in a debug build.
     status::depth(conn)?;
     C::TransactionManager::begin_transaction(conn).await?;
+    let was_aborted = status::is_aborted(conn);
     match work(&mut *conn).await {
+        Ok(_) if status::is_aborted(conn) && !was_aborted => {
+            roll_back(conn).await?;
+            Err(Error::from(NamedLockError::TransactionAborted { name: name.clone() }).into())
+        }
         Ok(value) => {
             status::depth(conn)?;
             if let Err(refused) = C::TransactionManager::commit_transaction(conn).await {

@@ -109,12 +109,13 @@ where
 
     /// Runs `work` inside a transaction: see [`NamedLockGuard::transaction`](crate::NamedLockGuard::transaction).
     ///
-    /// If you catch a panic of `work`, [drop the guard](crate::docs::guards#when-a-guard-is-dropped). The transaction
-    /// stays open after the panic, so the guard's next `transaction` would return `Ok` without being stored.
+    /// If `work` panics, the transaction is rolled back before the panic resumes, so the guard stays usable.
     ///
     /// # Errors
     ///
-    /// Returns the error of `work`, and Diesel's own errors from `BEGIN`, `COMMIT` and `ROLLBACK TO SAVEPOINT`.
+    /// Returns the error of `work`, and Diesel's own errors from `BEGIN`, `COMMIT` and `ROLLBACK TO SAVEPOINT`. If
+    /// `work` ignores a deadlock, the error is a Diesel error that wraps
+    /// [`TransactionAborted`](NamedLockError::TransactionAborted).
     pub fn transaction<T, E, F>(&mut self, work: F) -> Result<T, E>
     where
         E: From<diesel::result::Error>,

@@ -3,7 +3,6 @@
 use std::{
     fmt,
     ops::{Deref, DerefMut},
-    pin::pin,
     time::Duration,
 };
 
@@ -17,7 +16,7 @@ use crate::{
             NamedLock,
             keep_alive::{self, Watchable, WatchedGuard},
             section::ActiveSection,
-            transaction::transaction,
+            transaction::guards_transaction,
             work::AsyncWork,
         },
         owned::Owned,
@@ -74,12 +73,13 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledGuard<P, DB> {
     ///
     /// If the future is dropped, the connection is closed, which frees the lock.
     ///
-    /// If you catch a panic of `work`, [drop the guard](crate::docs::guards#when-a-guard-is-dropped). The transaction
-    /// stays open after the panic, so the guard's next `transaction` would return `Ok` without being stored.
+    /// If `work` panics, the transaction is rolled back before the panic resumes, so the guard stays usable.
     ///
     /// # Errors
     ///
-    /// Returns the error of `work`, and Diesel's own errors from `BEGIN`, `COMMIT` and `ROLLBACK TO SAVEPOINT`.
+    /// Returns the error of `work`, and Diesel's own errors from `BEGIN`, `COMMIT` and `ROLLBACK TO SAVEPOINT`. If
+    /// `work` ignores a deadlock, the error is a Diesel error that wraps
+    /// [`TransactionAborted`](NamedLockError::TransactionAborted).
     pub fn transaction<'a, 'c, T, E, F>(&'c mut self, work: F) -> impl Future<Output = Result<T, E>> + Send
     where
         T: Send + 'a,
@@ -90,8 +90,7 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledGuard<P, DB> {
             + 'a,
         'a: 'c,
     {
-        let scope = self.pooled.active.idle_scope();
-        async move { scope.run(pin!(transaction(self.pooled.active.conn(), work))).await }
+        guards_transaction(&mut self.pooled.active, work)
     }
 
     /// Queries the server, and returns whether the session holds the lock at this moment. If the guard has several

@@ -77,7 +77,7 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledSection<P, DB> {
         let (shared, lock) = (self.shared.clone(), self.lock.clone());
         let mut pooled = self.enter().await?;
         let scope = pooled.active.idle_scope();
-        let outcome = scope.run(pin!(catch_panic(transaction(pooled.active.conn(), work)))).await;
+        let outcome = scope.run(pin!(catch_panic(transaction(pooled.active.conn(), &lock.names()[0], work)))).await;
         release_or_hand_off(&shared.hand_offs, lock.names(), pooled, outcome).await.into_result()
     }
 

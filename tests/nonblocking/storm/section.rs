@@ -39,9 +39,13 @@ impl Section<'_> {
                 self.run_closure(&mut *guard, &progress).await.expect("the closure");
                 guard.release().await
             };
-            match drop_point.apply(owned, || progress.before_drop()).await {
+            match drop_point
+                .apply(owned, || progress.before_drop())
+                .await
+                .map(|ended| ended.map_err(GuardError::into_parts))
+            {
                 Some(Ok(conn)) => Ended::Completed(conn, Ok(())),
-                Some(Err(GuardError { conn, error, .. })) => Ended::Completed(conn, Err(error)),
+                Some(Err((conn, error))) => Ended::Completed(conn, Err(error)),
                 None => Ended::Dropped(None, progress.phase()),
             }
         } else {

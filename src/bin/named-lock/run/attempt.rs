@@ -7,7 +7,7 @@ use std::{
 
 use diesel_async::AsyncMysqlConnection;
 use diesel_named_lock::{
-    LockName,
+    GuardError, LockName,
     nonblocking::{
         NamedLock,
         fence::{self, FenceError},
@@ -155,15 +155,15 @@ impl Attempt<'_> {
 
     /// Runs the command under `lock`, for a run that is not a job.
     async fn with_lock(mut self, conn: AsyncMysqlConnection, lock: &NamedLock) -> Result<u8, NotRun> {
-        let mut guard = match self.with_time_limits(lock.clone()).acquire(conn).await {
+        let mut guard = match self.with_time_limits(lock.clone()).acquire(conn).await.map_err(GuardError::into_parts) {
             Ok(guard) => guard,
-            Err(failed) => return self.conclude(failed.conn, Err(failed.error.into())).await,
+            Err((conn, error)) => return self.conclude(conn, Err(error.into())).await,
         };
         let held = guard.names()[0].clone();
         let result = self.run_excluding_shared(&mut guard, held).await;
-        match guard.release().await {
+        match guard.release().await.map_err(GuardError::into_parts) {
             Ok(conn) => self.conclude(conn, result).await,
-            Err(failed) => self.conclude(failed.conn, Err(failed.error.into())).await,
+            Err((conn, error)) => self.conclude(conn, Err(error.into())).await,
         }
     }
 

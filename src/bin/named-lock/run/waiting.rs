@@ -41,7 +41,11 @@ pub async fn report(address: Address, lock: NamedLock) {
                 0 => String::new(),
                 others => format!(", and by {others} more"),
             };
-            format!("; held for {} or longer by {holder}{others}", seconds_since(first_seen.1))
+            format!(
+                "; held for {} or longer by {}{others}",
+                seconds_since(first_seen.1),
+                holder.clone().without_values()
+            )
         });
         let _ = spawn_print_stderr(format!("waiting for `{name}` for {}{held}", seconds_since(start))).await;
     }

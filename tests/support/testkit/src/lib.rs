@@ -7,6 +7,7 @@ pub mod child;
 pub mod clusters;
 pub mod common;
 pub mod database;
+pub mod deadlock;
 pub mod failing;
 pub mod formats;
 pub mod hooks;

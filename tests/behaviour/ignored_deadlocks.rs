@@ -1,0 +1,66 @@
+//! Tests a locked transaction whose closure ignores an error.
+
+use diesel::{connection::SimpleConnection, prelude::*, sql_query};
+use diesel_named_lock::{NamedLock, NamedLockError, pool::NamedLockPool};
+use testkit::{backend::DbConnection, common::*, deadlock::Deadlock};
+
+type Work<'a> = &'a dyn Fn(&mut DbConnection) -> QueryResult<()>;
+type Method = fn(&NamedLock, Work) -> Result<(), NamedLockError>;
+
+const METHODS: [Method; 5] = [
+    |lock, work| lock.run_transaction(&mut connect(), |conn| Ok(work(conn)?)),
+    |lock, work| lock.clone().prepared_transaction().run_transaction(&mut connect(), |conn| Ok(work(conn)?)),
+    |lock, work| NamedLockPool::new(pool_of_one()).run_transaction(lock, |conn| Ok(work(conn)?)),
+    |lock, work| lock.acquire(connect())?.transaction(|conn| Ok(work(conn)?)),
+    |lock, work| NamedLockPool::new(pool_of_one()).acquire(lock)?.transaction(|conn| Ok(work(conn)?)),
+];
+
+fn assert_ignored_deadlock_fails(send: fn(&mut DbConnection, &str) -> QueryResult<()>) {
+    for method in METHODS {
+        let (deadlock, name) = (Deadlock::new(), unique_name("ignored"));
+        let result = method(&NamedLock::new(&name).unwrap(), &|conn| {
+            send(conn, &deadlock.first_write())?;
+            deadlock.start_rival();
+            send(conn, &deadlock.losing_write()).unwrap_err();
+            Ok(())
+        });
+        let error = result.unwrap_err();
+        assert!(matches!(error, NamedLockError::TransactionAborted { .. }), "{error:?}");
+        assert!(error.work_ran() && !error.is_transient() && error.to_string().contains("later writes may be stored"));
+        assert!(!deadlock.is_first_write_stored());
+        assert_free(&name);
+    }
+}
+
+#[test]
+fn a_transaction_fails_if_its_closure_ignores_a_deadlock_of_a_query() {
+    assert_ignored_deadlock_fails(|conn, sql| sql_query(sql).execute(conn).map(drop));
+}
+
+#[test]
+fn a_transaction_commits_if_its_closure_ignores_an_error_that_keeps_it_open() {
+    for method in METHODS {
+        let deadlock = Deadlock::new();
+        let result = method(&NamedLock::new(unique_name("ignored")).unwrap(), &|conn| {
+            conn.batch_execute(&deadlock.first_write())?;
+            sql_query(deadlock.duplicate_key()).execute(conn).unwrap_err();
+            conn.transaction(|conn| conn.batch_execute(&deadlock.duplicate_key())).unwrap_err();
+            Ok(())
+        });
+        result.unwrap();
+        assert!(deadlock.is_first_write_stored());
+    }
+}
+
+#[test]
+fn a_retry_on_the_same_connection_commits_after_a_deadlock() {
+    let (deadlock, lock, mut conn) = (Deadlock::new(), NamedLock::new(unique_name("retry")).unwrap(), connect());
+    let lost = lock.run_transaction(&mut conn, |conn| {
+        conn.batch_execute(&deadlock.first_write())?;
+        deadlock.start_rival();
+        conn.batch_execute(&deadlock.losing_write())
+    });
+    lost.unwrap_err();
+    lock.run_transaction(&mut conn, |conn| conn.batch_execute(&deadlock.first_write())).unwrap();
+    assert!(deadlock.is_first_write_stored());
+}
