@@ -178,7 +178,8 @@ impl<C: AnyConnection, H: Handle<Conn = C>> Driver<H> for Nonblocking {
     }
 }
 
-/// Returns the error to report for a failed statement, and marks the connection as broken if it is out of sync.
+/// Returns the error to report for a failed statement, and closes the connection if it is out of sync. The
+/// application's next statement would otherwise read the response to an earlier one.
 ///
 /// An error carries no nonce, so an [abort](super::abort) may be the response to a cancelled statement. The caller
 /// would then retry its transaction on a connection whose responses arrive one statement late. So unless a ping shows
@@ -189,6 +190,7 @@ fn check_error<C: AnyConnection>(conn: &mut C, error: Error) -> Pin<Box<dyn Futu
     Box::pin(async move {
         if OutOfSync::is(&error) {
             status::mark_broken(conn);
+            conn.close_socket();
         } else if is_abort::<Nonblocking, C>(conn, &error)
             && let Err(out_of_sync) = check_in_sync(conn).await
         {

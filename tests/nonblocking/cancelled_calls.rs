@@ -1,5 +1,5 @@
-//! Tests that after one of the crate's calls was cancelled, the application's next statement fails instead of reading
-//! the response that the call has left unread.
+//! Tests that after one of the crate's calls was cancelled or has timed out, the application's next statement fails
+//! instead of reading the response that the call has left unread.
 
 use diesel::{
     IntoSql, QueryResult, select,
@@ -12,10 +12,11 @@ use testkit::{
     common::{server, unique_name},
     nonblocking::{
         Manager,
-        polling::{async_driver_url, connect_for_polling, poll_at_most},
+        polling::{async_driver_url, connect_for_polling, connect_to, poll_at_most},
     },
     proxy::Proxy,
 };
+use tokio::time;
 
 /// The application's query. Once it is prepared, it accepts any response that begins with a number.
 async fn query(conn: &mut AsyncDbConnection) -> QueryResult<u64> {
@@ -97,5 +98,20 @@ async fn statements_fail_after_the_first_call_on_a_pooled_connection_was_cancell
     proxy.partition();
     assert!(poll_at_most(1, conn.still_holds("cancelled")).await.is_none());
     proxy.resume();
+    assert_statements_fail(&mut conn).await;
+}
+
+#[tokio::test]
+async fn statements_fail_after_a_call_has_reached_its_time_limit() {
+    let proxy = Proxy::to(server());
+    let mut conn = connect_to(proxy.url()).await;
+    query(&mut conn).await.unwrap();
+    conn.still_holds("earlier").await.unwrap();
+    proxy.partition();
+    time::pause();
+    conn.still_holds("late").await.unwrap_err();
+    time::resume();
+    proxy.resume();
+    query(&mut conn).await.expect_err("the first statement");
     assert_statements_fail(&mut conn).await;
 }

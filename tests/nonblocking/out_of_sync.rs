@@ -161,9 +161,9 @@ async fn a_commit_fails_after_a_kill_whose_response_was_late() {
     conn.batch_execute("COMMIT").await.expect_err("the transaction was rolled back");
 }
 
-/// Checks a limit that `docs/guarantees.md` states.
+/// Checks a limit that `docs/async.md` states.
 #[tokio::test]
-async fn a_write_after_a_cancellation_can_take_an_unread_response_for_its_own_success() {
+async fn without_a_statement_cache_a_write_after_a_cancellation_can_take_an_unread_response_for_its_own_success() {
     let (name, mut conn) = (unique_name("unread"), connect_to(server().tcp_url()).await);
     conn.set_prepared_statement_cache_size(CacheSize::Disabled);
     let (table, session, busy) = (table(&mut conn).await, id(&mut conn).await, unique_name("busy"));
@@ -182,23 +182,22 @@ async fn a_write_after_a_cancellation_can_take_an_unread_response_for_its_own_su
 mod special_servers {
     use super::*;
 
-    /// On MariaDB, this checks a limit that `docs/guarantees.md` states. If the server refuses the kill as text, the
-    /// crate prepares it, and a prepared statement can't announce a further result. MySQL responds with an error.
+    /// If the server refuses the kill as text, the crate prepares it. MariaDB responds to the prepared kill with OK.
     #[tokio::test]
-    async fn on_mariadb_but_not_on_mysql_a_write_takes_the_late_response_to_a_prepared_kill_for_its_own_success() {
+    async fn a_write_fails_after_a_prepared_kill_whose_response_was_late() {
         let delaying = InterruptingProxy::to(server().tcp_url());
         let refusing_text = InterruptingProxy::to(delaying.url());
         let failing_pings = InterruptingProxy::to(refusing_text.url());
         let mut conn = connect_to(failing_pings.url()).await;
         let (table, session) = (table(&mut conn).await, id(&mut conn).await);
+        conn.still_holds("earlier").await.unwrap();
         delaying.withhold_next(KILL_BY_ROLLBACK);
         refusing_text.interrupt(1, KILL_BY_ROLLBACK);
         failing_pings.interrupt(ATTEMPTS, "nonce");
         conn.keep_alive_while(NEVER, async |watch| until("the loss", || watch.is_lost()).await).await;
         delaying.resume();
         wait_until("the session to be gone", || !is_alive(session));
-        let written = conn.batch_execute(&format!("INSERT INTO {table} VALUES (1)")).await;
-        assert_eq!(written.is_ok(), !common::is_mysql(), "{written:?}");
+        conn.batch_execute(&format!("INSERT INTO {table} VALUES (1)")).await.expect_err("the session has ended");
         assert_eq!(number(&mut connect().await, &format!("SELECT COUNT(*) AS number FROM {table}")).await, 0);
     }
 }

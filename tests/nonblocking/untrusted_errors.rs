@@ -110,6 +110,8 @@ impl SilentAfterError {
                 has_failed = true;
                 silent.partition();
             }
+            // The crate's attempts to close the socket are never sent.
+            InstrumentationEvent::StartQuery { query, .. } if query.to_string().contains(":close_connection") => {}
             InstrumentationEvent::StartQuery { .. } if has_failed => drop(count.fetch_add(1, SeqCst)),
             _ => {}
         });
