@@ -97,8 +97,7 @@ pub mod operator {
     //! Tools for operators, on async connections. The functions and types are the same as in the blocking module
     //! [`operator`](crate::operator).
     //!
-    //! If you drop the future of one of these functions, its connection is marked as broken, so that the pool closes
-    //! the connection.
+    //! If you drop the future of one of these functions, its connection is closed.
 
     pub use crate::operator::{
         FamilyHolder, FamilyKind, Finding, GroupedLocks, LockFamily, LockState, NamedLocks, OperatorError, Product,

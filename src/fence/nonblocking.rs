@@ -20,7 +20,7 @@ use crate::{
 /// on another connection has checked the same lock and is still open.
 ///
 /// If the future is dropped before it completes, the call may have used up a token, which is never issued again. The
-/// connection is marked as broken, and a section around this call fails.
+/// connection is closed, and a section around this call fails.
 ///
 /// ```no_run
 /// # use std::time::Duration;
@@ -69,7 +69,7 @@ pub fn next_token<C: AnyConnection>(
 /// node.** Even then, [a stale write can commit](crate::docs::fencing#on-a-cluster) if the cluster aborts the
 /// transaction, for example because of another node's write, or an `ALTER` on Galera.
 ///
-/// If the future is dropped before it completes, the connection is marked as broken.
+/// If the future is dropped before it completes, the connection is closed.
 ///
 /// ```no_run
 /// use diesel_async::{AsyncConnection, AsyncMysqlConnection};

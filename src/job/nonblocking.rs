@@ -21,7 +21,7 @@ use crate::{
     job,
     lock::{
         nonblocking::{
-            cancel::{AsyncAccess, disarm_poison, kill_on_drop, poison_on_drop},
+            cancel::{AsyncAccess, disarm_poison, poison_on_drop},
             keep_alive::keep_alive_while,
             section::{self, ActiveSection},
             work::{AsyncWork, catch_panic},
@@ -303,7 +303,7 @@ impl SingletonJob {
     /// have been made without success. See the blocking
     /// [`SingletonJob::given_up_keys`](crate::job::SingletonJob::given_up_keys) for details.
     ///
-    /// If the future is dropped before it completes, the connection is marked as broken.
+    /// If the future is dropped before it completes, the connection is closed.
     ///
     /// # Errors
     ///
@@ -323,7 +323,7 @@ impl SingletonJob {
     /// Returns the name of the lock that the job holds when it runs on `conn`. See the blocking
     /// [`SingletonJob::lock_name_on`](crate::job::SingletonJob::lock_name_on) for details.
     ///
-    /// If the future is dropped before it completes, the connection is marked as broken.
+    /// If the future is dropped before it completes, the connection is closed.
     ///
     /// # Errors
     ///
@@ -343,7 +343,7 @@ impl SingletonJob {
     /// Makes the job or its key due again. See the blocking
     /// [`SingletonJob::make_due`](crate::job::SingletonJob::make_due) for details.
     ///
-    /// If the future is dropped before it completes, the connection is marked as broken.
+    /// If the future is dropped before it completes, the connection is closed.
     ///
     /// # Errors
     ///
@@ -360,7 +360,7 @@ impl SingletonJob {
     /// Removes the job's old keys from the ledger, in batches. See the blocking
     /// [`SingletonJob::remove_keys_older_than`](crate::job::SingletonJob::remove_keys_older_than) for details.
     ///
-    /// If the future is dropped before it completes, the connection is marked as broken.
+    /// If the future is dropped before it completes, the connection is closed.
     ///
     /// # Errors
     ///
@@ -381,7 +381,7 @@ impl SingletonJob {
     /// Reads the job's last run from the ledger. Returns `None` if the job has never run. See the blocking
     /// [`SingletonJob::status`](crate::job::SingletonJob::status) for details.
     ///
-    /// If the future is dropped before it completes, the connection is marked as broken.
+    /// If the future is dropped before it completes, the connection is closed.
     ///
     /// # Errors
     ///
@@ -402,7 +402,7 @@ impl SingletonJob {
 /// Returns the last run of every job and every key in the ledger of the connection's database. See the blocking
 /// [`read_ledger`](fn@crate::job::read_ledger) for details.
 ///
-/// If the future is dropped before it completes, the connection is marked as broken.
+/// If the future is dropped before it completes, the connection is closed.
 ///
 /// # Errors
 ///
@@ -421,7 +421,7 @@ pub fn read_ledger<C: AnyConnection>(
 /// Returns the current time of the server's clock. See the blocking [`server_time`](fn@crate::job::server_time) for
 /// details.
 ///
-/// If the future is dropped before it completes, the connection is marked as broken.
+/// If the future is dropped before it completes, the connection is closed.
 ///
 /// # Errors
 ///
@@ -471,7 +471,7 @@ where
     E: From<JobError> + Display + Send,
     for<'r> F: AsyncJobWork<&'r mut P::Outer, Result<T, E>, Future: Send> + Send,
 {
-    let mut preparing = kill_on_drop(conn.connection());
+    let mut preparing = poison_on_drop(conn.connection());
     let prepared = job.prepare::<Nonblocking, P::Target>(&mut preparing).await;
     let (job, autocommits) = match disarm_poison(preparing, prepared) {
         Ok(prepared) => prepared,
@@ -559,7 +559,7 @@ async fn acquire<P: AsyncAccess>(
         Ok(active) => return Ok(active),
         Err(failure) => failure.with_holder().await.into_parts(),
     };
-    let mut conn = kill_on_drop(conn.connection());
+    let mut conn = poison_on_drop(conn.connection());
     let skip = job.not_acquired::<Nonblocking, P::Target>(&mut conn, error).await;
     Err(disarm_poison(conn, skip))
 }

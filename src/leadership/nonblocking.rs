@@ -25,7 +25,7 @@ use crate::{
     },
     lock::nonblocking::{
         NamedLock,
-        cancel::{AnyOwnedConnection, disarm_poison, kill_on_drop},
+        cancel::{AnyOwnedConnection, disarm_poison, poison_on_drop},
         guard::NamedLockGuard,
         keep_alive::WatchedGuard,
         work::AsyncWork,
@@ -202,7 +202,7 @@ impl<C: AnyOwnedConnection> LeaderElection<C> {
     /// not respond.
     pub async fn leader(&self) -> Result<Option<SessionInfo>, CampaignError> {
         let mut conn = self.connect().await?;
-        let mut conn = kill_on_drop(&mut conn);
+        let mut conn = poison_on_drop(&mut conn);
         let holder = describe_holder::<Nonblocking, C>(&mut conn, self.name()).await;
         Ok(disarm_poison(conn, holder).map_err(NamedLockError::from)?)
     }
@@ -225,7 +225,7 @@ impl<C: AnyOwnedConnection> Candidate<C> for LeaderElection<C> {
         wait: Duration,
         was_checked: bool,
     ) -> Result<Result<Self::Guard, GuardError<C>>, CampaignError> {
-        let mut checking = kill_on_drop(&mut conn);
+        let mut checking = poison_on_drop(&mut conn);
         let checked = self.election.check_primary::<Nonblocking, C>(&mut checking, was_checked).await;
         disarm_poison(checking, checked)?;
         Ok(NamedLock::from(self.election.lock(wait)).acquire(conn).await)

@@ -202,8 +202,6 @@ pub(crate) fn poison_on_drop<C: AnyConnection>(conn: &mut C) -> PoisonOnDrop<'_,
     scopeguard::guard(conn, poison)
 }
 
-pub(crate) use poison_on_drop as kill_on_drop;
-
 /// Marks the connection as broken and closes it, which also frees the locks of any enclosing section.
 ///
 /// The mark alone is not enough. It does not stop the application's own statements, which would mistake an outstanding
