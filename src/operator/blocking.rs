@@ -28,9 +28,6 @@ use crate::{
 /// it checks that the session is still the holder. When the function returns `Ok`, that session does not hold the lock,
 /// but another session may have acquired it.
 ///
-/// Call this function outside a transaction, because on Galera, [`KILL` commits the transaction of its
-/// sender](crate::docs::servers_and_proxies#kill-commits-a-transaction).
-///
 /// # What it does not promise
 ///
 /// You can't break permits or a shared lock by the name that you created them with, because their locks on the server
@@ -56,6 +53,8 @@ use crate::{
 /// # Errors
 ///
 /// * Returns [`OperatorError::HeldHere`] if `conn` itself holds the lock. No session was killed.
+/// * Returns [`OperatorError::InTransaction`] if `conn` has an open transaction on a Galera node. No session was
+///   killed.
 /// * Returns [`OperatorError::Denied`] after one second if your account may not kill the session. No session was
 ///   killed. An account needs no privilege to kill its own sessions. To kill another account's session, it needs
 ///   `CONNECTION_ADMIN` on MySQL, `CONNECTION ADMIN` on MariaDB, or `SUPER` on old versions. On MySQL, it also needs
@@ -70,9 +69,6 @@ pub fn break_lock<C: AnyConnection>(conn: &mut C, name: &LockName) -> Result<Opt
 ///
 /// Use this function instead of [`break_lock`] if you have already looked up the holder. It kills no other session,
 /// even if another session has acquired the lock in the meantime.
-///
-/// Call this function outside a transaction, because on Galera, [`KILL` commits the transaction of its
-/// sender](crate::docs::servers_and_proxies#kill-commits-a-transaction).
 ///
 /// ```no_run
 /// # use diesel::MysqlConnection;

@@ -59,6 +59,19 @@ pub enum OperatorError {
         connection_id: ConnectionId,
     },
 
+    /// The lock can't be broken, because the caller's connection has an open transaction on a Galera node, where `KILL`
+    /// would commit that transaction. No session was killed, and the transaction is still open.
+    #[error(
+        "named lock `{}` was not broken, because on Galera, `KILL` would commit this connection's open \
+         transaction: end the transaction first, or use another connection",
+        .name.escaped()
+    )]
+    #[non_exhaustive]
+    InTransaction {
+        /// The name of the lock.
+        name: LockName,
+    },
+
     /// Any other error of Diesel or the server.
     #[error(transparent)]
     Database(#[from] Diesel),

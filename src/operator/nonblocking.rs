@@ -128,9 +128,6 @@ pub fn named_locks<C: AnyConnection>(conn: &mut C) -> impl Future<Output = Resul
 /// [`break_lock`](fn@crate::operator::break_lock) for its risks and limitations. If you drop the future, the session
 /// may or may not have been killed.
 ///
-/// Call this function outside a transaction, because on Galera, [`KILL` commits the transaction of its
-/// sender](crate::docs::servers_and_proxies#kill-commits-a-transaction).
-///
 /// ```no_run
 /// # use diesel_async::AsyncMysqlConnection;
 /// use diesel_named_lock::{LockName, nonblocking::operator::{OperatorError, break_lock}};
@@ -147,6 +144,8 @@ pub fn named_locks<C: AnyConnection>(conn: &mut C) -> impl Future<Output = Resul
 /// # Errors
 ///
 /// * Returns [`OperatorError::HeldHere`] if `conn` itself holds the lock. No session was killed.
+/// * Returns [`OperatorError::InTransaction`] if `conn` has an open transaction on a Galera node. No session was
+///   killed.
 /// * Returns [`OperatorError::Denied`] after one second if your account may not kill the session.
 /// * Returns [`OperatorError::Database`] if the session still holds the lock ten seconds after `KILL`. The session may
 ///   be rolling back a transaction, so try again.
@@ -163,9 +162,6 @@ pub fn break_lock<C: AnyConnection>(
 
 /// Kills the session `connection_id` if it holds the named lock, and returns whether the session was killed. This is
 /// the async version of [`kill_holder`](fn@crate::operator::kill_holder).
-///
-/// Call this function outside a transaction, because on Galera, [`KILL` commits the transaction of its
-/// sender](crate::docs::servers_and_proxies#kill-commits-a-transaction).
 ///
 /// If you drop the future, the session may or may not have been killed.
 ///

@@ -88,6 +88,10 @@ pub(crate) async fn kill_holder<D: Driver<C>, C>(
         let connection_id = who_am_i::<D, C>(conn).await?;
         return Err(OperatorError::HeldHere { name: name.clone(), connection_id });
     }
+    if sql::kill_would_commit::<D, C>(conn).await? {
+        let needs_kill = who_holds::<D, C>(conn, name).await?.holder == Some(session);
+        return if needs_kill { Err(OperatorError::InTransaction { name: name.clone() }) } else { Ok(false) };
+    }
     match kill::kill_holder::<D, C>(conn, session, name).await {
         Ok(killed) => Ok(killed),
         Err(error) => Err(sql::explain::<D, C>(conn, Privilege::Kill, error).await),

@@ -105,6 +105,16 @@ fn the_next_waiter_gets_the_lock_and_is_not_killed() {
 }
 
 #[test]
+fn without_galera_a_lock_can_be_broken_inside_a_transaction_which_stays_open() {
+    let (name, table, mut conn) = (scoped("inside").0, unique_name("unfinished"), operator());
+    let _elsewhere = hold_elsewhere(name.as_str());
+    conn.batch_execute(&format!("CREATE TABLE {table} (n INT); BEGIN; INSERT INTO {table} VALUES (1)")).unwrap();
+    assert!(break_lock(&mut conn, &name).unwrap().is_some());
+    conn.batch_execute("ROLLBACK").unwrap();
+    assert_eq!(number(&mut conn, &format!("SELECT COUNT(*) AS number FROM {table}")), Some(0));
+}
+
+#[test]
 fn no_session_is_killed_for_a_free_lock() {
     let (name, _) = scoped("free");
     let bystander = hold_elsewhere(&unique_name("bystander"));

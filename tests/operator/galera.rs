@@ -1,22 +1,55 @@
-//! Tests Galera nodes that are cut off from the majority of their cluster.
+//! Tests Galera nodes, which commit before a `KILL`, and may be cut off from the majority of their cluster.
 
 use diesel::{connection::SimpleConnection, r2d2::Pool};
 use diesel_named_lock::{
     IdleLimit, LockName, NamedLockError, NamedLockExt,
-    operator::{Severity, Topic, break_lock, server_report},
+    operator::{OperatorError, Severity, Topic, break_lock, kill_holder, server_report},
     pool::CleanSessions,
 };
 
 use test_server::galera_library;
 use testkit::{
+    aborts::has_galera,
     backend::DbConnection,
-    clusters::{connect_to, galera::Cluster},
+    clusters::{
+        connect_to,
+        galera::{Cluster, shared_node},
+    },
     common::*,
     failing::{failing_query, succeeding_query},
     round_trips::round_trips_of,
 };
 
 use crate::report::*;
+
+#[test]
+fn breaking_a_lock_is_refused_inside_any_transaction_and_works_after_its_end() {
+    if !has_galera() {
+        return;
+    }
+    let (table, mut observer) = (unique_name("unfinished"), connect_to(shared_node()));
+    observer.batch_execute(&format!("CREATE TABLE {table} (n INT PRIMARY KEY)")).unwrap();
+    for raw_begin in [None, Some("BEGIN"), Some("SET autocommit = 0")] {
+        let (mut conn, mut holding) = (connect_to(shared_node()), connect_to(shared_node()));
+        let (name, session) = (LockName::new(unique_name("held")).unwrap(), id(&mut holding));
+        assert_eq!(get_lock(&mut holding, name.as_str(), 0), Some(1));
+        match raw_begin {
+            Some(sql) => conn.batch_execute(sql).unwrap(),
+            None => begin(&mut conn).unwrap(),
+        }
+        conn.batch_execute(&format!("INSERT INTO {table} VALUES (1)")).unwrap();
+        assert!(!kill_holder(&mut conn, &name, id(&mut observer).into()).unwrap(), "this needs no `KILL`");
+        let refusals = [break_lock(&mut conn, &name).err(), kill_holder(&mut conn, &name, session.into()).err()];
+
+        let count = format!("SELECT COUNT(*) AS number FROM {table}");
+        assert_eq!([number(&mut conn, &count), number(&mut observer, &count)], [Some(1), Some(0)], "{raw_begin:?}");
+        for refused in refusals {
+            assert!(matches!(refused, Some(OperatorError::InTransaction { .. })), "{refused:?}");
+        }
+        conn.batch_execute("ROLLBACK").unwrap();
+        assert_eq!(break_lock(&mut conn, &name).unwrap().expect("a holder").connection_id, session);
+    }
+}
 
 #[test]
 fn a_galera_node_without_its_majority_is_reported_as_a_danger_and_still_grants_locks() {

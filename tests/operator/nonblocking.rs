@@ -1,7 +1,7 @@
 //! Tests the async versions of the `operator` functions.
 
 use diesel::sql_query;
-use diesel_async::RunQueryDsl;
+use diesel_async::{RunQueryDsl, SimpleAsyncConnection};
 use diesel_named_lock::{
     LockName, NamedLockError, SessionInfo,
     nonblocking::{
@@ -10,13 +10,16 @@ use diesel_named_lock::{
     },
 };
 use testkit::{
+    aborts::has_galera,
     backend::{AsyncDbConnection, Db},
+    clusters::galera::shared_node,
     common::{self, AMPLE_TIME, assert_free_soon, hold_elsewhere, is_mysql, server, unique_name, wait_until_waiting},
     interrupting::InterruptingProxy,
     nonblocking::{
         bb8_of, connect, id, number,
         polling::{connect_for_polling, connect_to, is_marked_broken, poll_at_most},
     },
+    unfinished::Unfinished,
 };
 use tokio::time::timeout;
 
@@ -94,6 +97,22 @@ async fn break_lock_kills_the_holder_whose_section_is_then_lost() {
     let lost = section.await;
     assert!(matches!(lost, Err(NamedLockError::Lost { .. })), "{lost:?}");
     assert_free_soon(name.as_str());
+}
+
+#[tokio::test]
+async fn on_galera_break_lock_is_refused_inside_a_transaction() {
+    if !has_galera() {
+        return;
+    }
+    let (name, table) = (lock_name("inside"), Unfinished::on(shared_node()));
+    let mut holding = table.connect();
+    assert_eq!(common::get_lock(&mut holding, name.as_str(), 0), Some(1));
+    let mut conn = connect_to(shared_node().tcp_url()).await;
+    conn.batch_execute(&format!("BEGIN; {}", table.insert())).await.unwrap();
+    let refused = break_lock(&mut conn, &name).await;
+    assert!(matches!(refused, Err(OperatorError::InTransaction { .. })), "{refused:?}");
+    conn.batch_execute("ROLLBACK").await.unwrap();
+    assert_eq!(table.stored(), 0);
 }
 
 #[tokio::test]
