@@ -11,12 +11,15 @@ use diesel::connection::{DynInstrumentation, Instrumentation, InstrumentationEve
 use super::{
     connection::AnyConnection,
     history::{History, may_begin_transaction},
+    retry::has_state,
 };
 
 #[derive(Default)]
 pub(super) struct Hook {
     has_failed: bool,
     has_cached: bool,
+    /// How many statements have failed with a deadlock. Diesel itself does not notice the deadlock of a batch.
+    deadlocks: u64,
     /// Whether the next statement comes from this crate or from Diesel's transaction manager.
     is_next_known: bool,
     /// Whether [`Driver::prepare_for_set`](super::Driver::prepare_for_set) has done its work.
@@ -36,7 +39,10 @@ impl Instrumentation for Hook {
             InstrumentationEvent::BeginTransaction { .. }
             | InstrumentationEvent::CommitTransaction { .. }
             | InstrumentationEvent::RollbackTransaction { .. } => self.is_next_known = true,
-            InstrumentationEvent::FinishQuery { error, .. } => self.has_failed |= error.is_some(),
+            InstrumentationEvent::FinishQuery { error: Some(error), .. } => {
+                self.has_failed = true;
+                self.deadlocks += u64::from(has_state(error, "40001"));
+            }
             InstrumentationEvent::CacheQuery { .. } => self.has_cached = true,
             _ => {}
         }
@@ -51,6 +57,10 @@ pub(super) fn is_unset(hook: &dyn Instrumentation) -> bool {
 
 pub(super) fn history(hook: &mut dyn Instrumentation) -> Option<&mut History> {
     hook.downcast_mut::<Hook>().map(|hook| &mut hook.history)
+}
+
+pub(super) fn deadlocks(hook: &dyn Instrumentation) -> u64 {
+    hook.downcast_ref::<Hook>().map_or(0, |hook| hook.deadlocks)
 }
 
 /// Announces one of this crate's statements, which leave no transaction open, so that the hook does not inspect it.

@@ -239,6 +239,11 @@ impl Failed {
     }
 }
 
+/// Returns whether `error` has the SQLSTATE `state`. Unlike the error number, Diesel reports that without a query.
+pub(crate) fn has_state(error: &Error, state: &str) -> bool {
+    matches!(error, Error::DatabaseError(_, info) if info.sqlstate().is_some_and(|own| own.as_str() == state))
+}
+
 /// Reads the error number of `error` from the server. Call this right after the failure, before any other statement.
 ///
 /// Also returns [`DEADLOCK`] if one of the statements that read the number receives an [abort]. If one of them finds

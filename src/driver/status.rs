@@ -9,7 +9,7 @@ use diesel::{
     result::QueryResult,
 };
 
-use super::connection::AnyConnection;
+use super::{connection::AnyConnection, hook};
 
 /// Returns how many transactions and savepoints are open, as far as Diesel knows. A test transaction does not count.
 ///
@@ -33,15 +33,15 @@ fn depth_with_test<C: AnyConnection>(conn: &mut C) -> QueryResult<u32> {
     Ok(depth.map_or(0, Into::into))
 }
 
-/// Returns whether Diesel has seen an error after which the open transaction must not be committed. That is a deadlock
-/// of a prepared statement, or a failure to roll back to a savepoint.
-pub(crate) fn is_aborted<C: AnyConnection>(conn: &mut C) -> bool {
-    requires_rollback(C::TransactionManager::transaction_manager_status_mut(conn))
+/// Returns a number that rises with an error after which the open transaction must not be committed: a deadlock, or a
+/// failure to roll back to a savepoint. The deadlock of a batch counts only if the connection has our hook.
+pub(crate) fn aborts<C: AnyConnection>(conn: &mut C) -> u64 {
+    known_aborts(C::TransactionManager::transaction_manager_status_mut(conn)) + hook::deadlocks(conn.instrumentation())
 }
 
-fn requires_rollback(status: &mut TransactionManagerStatus) -> bool {
+fn known_aborts(status: &mut TransactionManagerStatus) -> u64 {
     let open = status.transaction_state().ok().and_then(|state| state.in_transaction.as_ref());
-    open.is_some_and(|open| open.requires_rollback_maybe_up_to_top_level)
+    open.is_some_and(|open| open.requires_rollback_maybe_up_to_top_level).into()
 }
 
 /// Tells Diesel that a transaction was begun or ended without Diesel's transaction manager.

@@ -66,6 +66,7 @@ pub(crate) fn state_of_swapped_session(expected: ConnectionId, ended: bool, fail
 }
 
 pub(crate) fn open_transaction(name: &LockName, depth: u32) -> String {
+    let name = name.escaped();
     if depth == 0 {
         return format!(
             "section on named lock `{name}` refused inside a transaction that raw SQL or `autocommit = 0` began, whose \

@@ -20,14 +20,13 @@ use super::{
     mark::{History, Mark},
     sql::{
         activity::Activity,
-        batch::has_state,
         marks::{self, Changes, Transaction},
         outline::{Kind, Outline},
     },
     step::Step,
     versions,
 };
-use crate::section::log_line::TARGET;
+use crate::{driver::retry::has_state, section::log_line::TARGET};
 
 /// Reads Diesel's table, after removing the marks that need no repair. The caller must hold the lock, because the rows
 /// of a running attempt look like those of a failed one.

@@ -38,6 +38,11 @@ fn a_transaction_fails_if_its_closure_ignores_a_deadlock_of_a_query() {
 }
 
 #[test]
+fn a_transaction_fails_if_its_closure_ignores_a_deadlock_of_a_batch() {
+    assert_ignored_deadlock_fails(|conn, sql| conn.batch_execute(sql));
+}
+
+#[test]
 fn a_transaction_commits_if_its_closure_ignores_an_error_that_keeps_it_open() {
     for method in METHODS {
         let deadlock = Deadlock::new();

@@ -1,7 +1,7 @@
 //! Tests a locked transaction whose closure ignores a deadlock.
 
 use diesel::sql_query;
-use diesel_async::RunQueryDsl;
+use diesel_async::{RunQueryDsl, SimpleAsyncConnection};
 use diesel_named_lock::{
     NamedLockError,
     nonblocking::{NamedLock, pool::NamedLockPool},
@@ -28,6 +28,14 @@ async fn a_transaction_fails_if_its_closure_ignores_a_deadlock() {
     let mut guard = locks.acquire(&lock).await.unwrap();
     results.push(guard.transaction(async |conn| ignore_deadlock(conn).await).await);
     guard.release().await.unwrap();
+    let in_batch = async |conn: &mut AsyncDbConnection| {
+        let deadlock = Deadlock::new();
+        conn.batch_execute(&deadlock.first_write()).await?;
+        deadlock.start_rival();
+        conn.batch_execute(&deadlock.losing_write()).await.unwrap_err();
+        Ok(())
+    };
+    results.push(lock.run_transaction(&mut connect().await, in_batch).await);
     for result in results {
         assert!(matches!(result, Err(NamedLockError::TransactionAborted { .. })), "{result:?}");
     }

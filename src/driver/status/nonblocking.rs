@@ -8,7 +8,7 @@ use diesel::{
 };
 use diesel_async::TransactionManager;
 
-use crate::driver::connection::nonblocking::AnyConnection;
+use crate::driver::{connection::nonblocking::AnyConnection, hook};
 
 /// Returns how many transactions and savepoints are open, as far as Diesel knows. A test transaction does not count.
 ///
@@ -45,9 +45,9 @@ fn depth_with_test<C: AnyConnection>(conn: &mut C) -> QueryResult<u32> {
     Ok(status(conn).transaction_depth()?.map_or(0, Into::into))
 }
 
-/// The async version of [`super::is_aborted`].
-pub(crate) fn is_aborted<C: AnyConnection>(conn: &mut C) -> bool {
-    super::requires_rollback(status(conn))
+/// The async version of [`super::aborts`].
+pub(crate) fn aborts<C: AnyConnection>(conn: &mut C) -> u64 {
+    super::known_aborts(status(conn)) + hook::deadlocks(conn.instrumentation())
 }
 
 /// Makes Diesel believe that no transaction is open.

@@ -37,9 +37,9 @@ where
     let is_outermost = !is_test && status::depth(conn) == Ok(0);
     let (mut error, mut was_healthy) = (None, false);
     let work = |conn: &mut C| {
-        let was_aborted = status::is_aborted(conn);
+        let earlier_aborts = status::aborts(conn);
         let mut value = work(conn);
-        if value.is_ok() && status::is_aborted(conn) && !was_aborted {
+        if value.is_ok() && status::aborts(conn) > earlier_aborts {
             value = Err(Error::from(NamedLockError::TransactionAborted { name: name.clone() }).into());
         }
         let value = value.map_err(|work_error| {

@@ -86,9 +86,9 @@ where
     // panic on the next such statement in a debug build.
     status::depth(conn)?;
     C::TransactionManager::begin_transaction(conn).await?;
-    let was_aborted = status::is_aborted(conn);
+    let earlier_aborts = status::aborts(conn);
     match work(&mut *conn).await {
-        Ok(_) if status::is_aborted(conn) && !was_aborted => {
+        Ok(_) if status::aborts(conn) > earlier_aborts => {
             roll_back(conn).await?;
             Err(Error::from(NamedLockError::TransactionAborted { name: name.clone() }).into())
         }

@@ -10,7 +10,7 @@ use diesel::{
     result::{Error, QueryResult},
 };
 
-use crate::driver::retry::pauses;
+use crate::driver::retry::{has_state, pauses};
 
 const INTERRUPTED: &str = "70100";
 const SIGNALLED: &str = "45000";
@@ -52,10 +52,6 @@ pub(super) fn read(conn: &mut dyn SimpleConnection, expression: &str) -> QueryRe
         Err(error) => Err(error),
         Ok(()) => Err(Error::NotFound),
     }
-}
-
-pub(crate) fn has_state(error: &Error, state: &str) -> bool {
-    matches!(error, Error::DatabaseError(_, info) if info.sqlstate().is_some_and(|own| own.as_str() == state))
 }
 
 pub(super) fn quote(identifier: &str) -> String {

@@ -4,9 +4,9 @@ use diesel::{connection::SimpleConnection, result::QueryResult};
 
 use super::{
     activity::start_counting,
-    batch::{has_state, is_unmet, quote, read, require, send},
+    batch::{is_unmet, quote, read, require, send},
 };
-use crate::{migration::mark::Mark, statement::session::ROLLBACK};
+use crate::{driver::retry::has_state, migration::mark::Mark, statement::session::ROLLBACK};
 
 const TABLE: &str = "__diesel_schema_migrations";
 const SAVEPOINT: &str = "diesel_named_lock_migration";

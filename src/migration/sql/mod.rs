@@ -1,7 +1,7 @@
 //! The queries that this crate sends before and after it runs migrations.
 
 pub(super) mod activity;
-pub(super) mod batch;
+mod batch;
 pub(super) mod marks;
 pub(super) mod outline;
 pub(super) mod settings;
