@@ -4,9 +4,8 @@
 //! [`NamedLockExt`] and [`NamedLock`] are the async versions of the blocking items with the same names. Their methods
 //! have the same meaning, options and errors. In async code, import both from this module instead of the crate root.
 //!
-//! **Every async URL needs `prefer_socket=false`.** Otherwise the driver may switch to a Unix socket on your
-//! application's host, which could lead to another server, so sections refuse such a connection. See [Setting up a
-//! pool](crate::docs::nonblocking#setting-up-a-pool).
+//! Every async URL [needs `prefer_socket=false`](crate::docs::nonblocking#setting-up-a-pool). If the driver switches to
+//! a local socket, which may lead to another server, sections are refused.
 //!
 //! ```no_run
 //! use std::time::Duration;

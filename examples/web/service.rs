@@ -41,7 +41,6 @@ pub async fn serve(url: &str) -> Result<(), Box<dyn Error>> {
 async fn sell(State(locks): State<Locks>) -> Result<String, StatusCode> {
     let left = locks.with_named_lock_transaction(LOCK, Duration::from_secs(20), async |conn| sell_one(conn).await);
     left.await.map(|left| format!("{left} left\n")).map_err(|error| {
-        // Never send the error to the client: it may quote the holder's account and SQL, with another customer's data.
         eprintln!("could not sell: {error}");
         if error.is_transient() { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::INTERNAL_SERVER_ERROR }
     })

@@ -12,7 +12,6 @@ pub async fn sell(State(locks): State<Locks>) -> StatusCode {
         sell_if_in_stock(conn).await
     });
     sold.await.unwrap_or_else(|error| {
-        // Never send the error to the client: it may quote the holder's account and SQL, with another customer's data.
         log::error!("could not sell: {error}");
         if error.is_transient() { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::INTERNAL_SERVER_ERROR }
     })
