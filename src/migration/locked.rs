@@ -8,7 +8,7 @@ use log::{info, warn};
 use scopeguard::ScopeGuard;
 
 use super::{
-    IDLE_LIMIT,
+    IDLE_LIMIT, LOCK_PREFIX,
     attempt::read_history,
     committing::Committing,
     database_lock,
@@ -22,7 +22,7 @@ use crate::{
         blocking::{Blocking, ready},
         cache,
         connection::AnyConnection,
-        status,
+        proxysql, status,
         transaction::commit_with_retry,
     },
     error::NamedLockError,
@@ -30,7 +30,8 @@ use crate::{
         NamedLock,
         blocking::section::{self, ActiveSection, kill_silently},
     },
-    section::log_line::TARGET,
+    name::LockName,
+    section::{log_line::TARGET, refusal::check_without_lock},
     session::IdleLimit,
 };
 
@@ -46,19 +47,19 @@ pub(super) fn is_up_to_date<C: AnyConnection + MigrationHarness<C::Backend>>(
     if status::depth(conn) != Ok(0) {
         return Ok(false);
     }
-    // Check that the table exists without preparing a statement. If the database was dropped and created again,
-    // ProxySQL may still have our prepared query in its cache, and disconnects when it can't prepare that query again.
-    if !ready(can_read_versions::<Blocking, C>(conn)) {
-        return Ok(false);
-    }
-    let (Ok(wanted), Ok(rows)) = (source.migrations(), ready(applied_versions::<Blocking, C>(conn))) else {
+    // A prepared `SET` may follow.
+    proxysql::keep_batches_working(conn).map_err(NamedLockError::Database)?;
+    let Ok(checked) = ready(check_without_lock::<Blocking, C>(conn, &LockName::from_static(LOCK_PREFIX))) else {
         return Ok(false);
     };
-    // Without autocommit, the query has begun a transaction, which could block a process that is migrating. So commit
+    checked?;
+    // Check that the table exists without preparing a statement. If the database was dropped and created again,
+    // ProxySQL may still have our prepared query in its cache, and disconnects when it can't prepare that query again.
+    let rows = ready(can_read_versions::<Blocking, C>(conn)).then(|| ready(applied_versions::<Blocking, C>(conn)));
+    // Without autocommit, the queries have begun a transaction, which could block a process that is migrating. So commit
     // the transaction.
-    if ready(commit_with_retry::<Blocking, C>(conn)).is_err() {
-        return Ok(false);
-    }
+    let committed = ready(commit_with_retry::<Blocking, C>(conn));
+    let (Some(Ok(rows)), Ok(()), Ok(wanted)) = (rows, committed, source.migrations()) else { return Ok(false) };
     let history = History::new(rows);
     versions::check(&wanted, &history.applied)?;
     let is_applied = wanted.iter().all(|migration| history.applied.contains(&migration.name().version()));

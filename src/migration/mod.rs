@@ -370,6 +370,8 @@ impl<DB: NamedLockBackend, C: NamedLockConnection<DB> + MigrationHarness<DB> + '
 /// ```
 pub const IDLE_LIMIT: Duration = Duration::from_secs(30);
 
+const LOCK_PREFIX: &str = "diesel-migrations";
+
 /// Returns the lock that [`MigrationExt`] acquires. Each database of a server has its own lock, so that applications on
 /// different databases don't wait for each other.
 ///
@@ -398,7 +400,6 @@ pub const IDLE_LIMIT: Duration = Duration::from_secs(30);
 /// does not respond. This crate may have killed the connection's session, for example after a failed migration. In that
 /// case, this function returns [`NamedLockError::Broken`].
 pub fn database_lock<C: AnyConnection>(conn: &mut C) -> Result<NamedLock, MigrationError> {
-    const PREFIX: &str = "diesel-migrations";
     let database = match ready(current_database::<Blocking, C>(conn)) {
         Ok(database) => database,
         Err(failed) if is_abort::<Blocking, C>(conn, &failed.error) => {
@@ -406,13 +407,15 @@ pub fn database_lock<C: AnyConnection>(conn: &mut C) -> Result<NamedLock, Migrat
         }
         // This connection is marked as broken. Say so, because the driver's error alone would suggest a server outage.
         Err(failed) if status::depth(conn).is_err() => {
-            return Err(NamedLockError::Broken { name: LockName::from_static(PREFIX), source: failed.error }.into());
+            return Err(
+                NamedLockError::Broken { name: LockName::from_static(LOCK_PREFIX), source: failed.error }.into()
+            );
         }
         Err(failed) => return Err(MigrationError::unplanned(failed.error)),
     };
     let database = folded(&database.ok_or(MigrationError::NoDatabase)?);
     proxysql::keep_batches_working(conn).map_err(NamedLockError::Database)?;
     cache::clear_on_any_driver(conn);
-    let lock = NamedLock::new(LockName::hashed(&format!("{PREFIX}:{database}")))?;
+    let lock = NamedLock::new(LockName::hashed(&format!("{LOCK_PREFIX}:{database}")))?;
     Ok(lock.idle_limit(IDLE_LIMIT))
 }

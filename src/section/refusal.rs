@@ -11,7 +11,7 @@ use std::{
 use diesel::{expression::QueryMetadata, mysql::Mysql, query_builder::Query};
 
 use super::{acquire::Request, raw_transaction, tracker::LockTracker, transport, waiting::classify_failure};
-#[cfg(feature = "job")]
+#[cfg(any(feature = "job", feature = "migrations"))]
 use crate::name::LockName;
 use crate::{
     driver::{
@@ -120,9 +120,9 @@ pub(crate) fn needs_other_connection<D: Driver<C>, C>(conn: &mut C, error: &Name
     }
 }
 
-/// Prepares for statements that a job sends without its lock. The inner error refuses the connection, as a section
+/// Prepares for statements that a job or a migration sends without its lock. The inner error refuses the connection, as a section
 /// would, if it has switched to a socket or is inside a raw transaction.
-#[cfg(feature = "job")]
+#[cfg(any(feature = "job", feature = "migrations"))]
 pub(crate) async fn check_without_lock<D: Driver<C>, C>(
     conn: &mut C,
     name: &LockName,

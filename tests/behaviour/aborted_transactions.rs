@@ -237,15 +237,14 @@ fn an_abort_after_an_interruption_is_not_lost_in_the_retry() {
     assert!(named.contains(&Killed) && named.contains(&Reported), "{named:?}");
 }
 
-/// Galera commits the open transaction when it executes a `KILL`, so there is no later abort to test.
 #[test]
-fn breaking_a_lock_reports_an_abort_before_the_kill() {
+fn breaking_a_lock_reports_an_abort_instead_of_refusing() {
     if !has_galera() {
         return;
     }
     let (aborter, (name, broken)) = (Aborter::with_alter(), lock());
     let _holder = broken.acquire(aborter.connect()).unwrap();
-    for sql in ["PROCESSLIST", "KILL"] {
+    for sql in ["PROCESSLIST", "@@in_transaction"] {
         let mut guard = lock().1.acquire(aborter.connect()).unwrap();
         let hook_aborter = aborter.clone();
         guard.set_instrumentation(before_statement(1, sql, move || hook_aborter.abort()));

@@ -8,7 +8,7 @@ use std::{
 };
 
 use diesel::{connection::SimpleConnection, prelude::*, r2d2::Pool, result::Error};
-use diesel_named_lock::{LockName, NamedLock, NamedLockError, NamedLockExt, operator::break_lock, pool::NamedLockPool};
+use diesel_named_lock::{LockName, NamedLock, NamedLockError, NamedLockExt, pool::NamedLockPool};
 use testkit::{
     aborts::has_galera,
     backend::DbConnection,
@@ -198,11 +198,6 @@ fn killing_another_session_commits_the_open_transaction() {
         table.stored()
     };
     let by_hand = stored_after(&|conn, victim, _| conn.batch_execute(&format!("KILL {}", id(victim))).unwrap());
-    let broken = stored_after(&|conn, victim, name| {
-        assert_eq!(get_lock(victim, name.as_str(), 0), Some(1));
-        let broken = break_lock(conn, name);
-        assert!(matches!(broken, Ok(Some(_))), "{broken:?}");
-    });
     let swapped = stored_after(&|conn, victim, name| {
         let section: Result<(), NamedLockError> = victim.with_named_lock(name, AMPLE_TIME, |victim| {
             mem::swap(victim, conn);
@@ -211,5 +206,5 @@ fn killing_another_session_commits_the_open_transaction() {
         assert!(matches!(section, Err(NamedLockError::ConnectionSwapped { ended: true, .. })), "{section:?}");
         mem::swap(victim, conn);
     });
-    assert_eq!([by_hand, broken, swapped], [1; 3]);
+    assert_eq!([by_hand, swapped], [1; 2]);
 }

@@ -132,8 +132,8 @@ fn a_broken_connection_is_reported_and_nothing_is_run() {
 #[test]
 fn after_a_query_of_the_harness_was_killed_the_same_connection_can_try_again() {
     let (database, migrations) = (database(), three_tables());
-    database.connect().run_pending_migrations_locked(source(&migrations), AMPLE_TIME).unwrap();
     let mut conn = database.connect();
+    conn.run_pending_migrations_locked(source(&migrations), AMPLE_TIME).unwrap();
     // With these settings, a plain `SELECT` waits for locked rows.
     conn.batch_execute("SET SESSION TRANSACTION ISOLATION LEVEL SERIALIZABLE; SET autocommit = 0").unwrap();
     let (own, mut other) = (id(&mut conn), database.connect());

@@ -100,3 +100,14 @@ fn a_process_with_nothing_pending_is_refused_inside_a_transaction_and_does_not_c
     assert!(matches!(refused, Err(MigrationError::Lock(NamedLockError::OpenTransaction { .. }))), "{refused:?}");
     assert_eq!(number(&mut database.connect(), "SELECT COUNT(*) AS number FROM one"), Some(0));
 }
+
+#[test]
+fn a_start_inside_a_raw_transaction_is_refused_and_does_not_commit_it() {
+    let (database, ours) = (database(), three_tables());
+    let mut conn = database.connect();
+    conn.run_pending_migrations_locked(source(&ours), AMPLE_TIME).unwrap();
+    conn.batch_execute("BEGIN; INSERT INTO one VALUES (1)").unwrap();
+    let refused = conn.run_pending_migrations_locked(source(&ours), AMPLE_TIME);
+    assert!(matches!(refused, Err(MigrationError::Lock(NamedLockError::OpenTransaction { .. }))), "{refused:?}");
+    assert_eq!(number(&mut database.connect(), "SELECT COUNT(*) AS number FROM one"), Some(0));
+}

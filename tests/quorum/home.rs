@@ -9,7 +9,7 @@ use diesel::{
     connection::{InstrumentationEvent, LoadConnection, SimpleConnection, TransactionManager},
     prelude::*,
 };
-use diesel_named_lock::quorum::QuorumError;
+use diesel_named_lock::{NamedLockError, quorum::QuorumError};
 use rustix::process::Signal;
 use test_server::Server;
 use testkit::{
@@ -18,6 +18,8 @@ use testkit::{
     common::{
         Manager, PATIENCE, begin, is_mysql, number, panic_on_purpose, release_lock, skip, unique_name, wait_until,
     },
+    hooks::before_statement,
+    unfinished::Unfinished,
 };
 
 use crate::fixture::*;
@@ -217,4 +219,20 @@ fn if_the_homes_pool_stays_exhausted_wait_forever_continues_without_the_home_aft
     let caller = thread::spawn(move || quorum.acquire(&lock).map(drop));
     wait_until("the lock to be acquired without the home", || caller.is_finished());
     caller.join().unwrap().expect("the other two nodes are a majority");
+}
+
+/// The home is slow to roll back, so the other two nodes confirm a majority long before it reports the transaction.
+#[test]
+fn a_raw_transaction_that_the_closure_leaves_open_is_rolled_back_and_fails_the_section() {
+    for (node, begin) in [(0, "BEGIN"), (2, "SET autocommit = 0")] {
+        let table = Unfinished::on(&servers()[node]);
+        let quorum = builder_for_urls(urls(servers())).answer_within(PATIENCE).home(NAMES[node]).build().unwrap();
+        let section = quorum.run(&unheld_lock(), |conn| {
+            conn.batch_execute(&format!("{begin}; {}", table.insert()))?;
+            conn.set_instrumentation(before_statement(1, "ROLLBACK", || thread::sleep(Duration::from_millis(200))));
+            Outcome::Ok(())
+        });
+        assert!(matches!(section, Err(QuorumError::Lock(NamedLockError::TransactionLeftOpen { .. }))), "{section:?}");
+        assert_eq!(table.stored(), 0);
+    }
 }

@@ -87,10 +87,6 @@ use crate::{
 /// outside a `select!`, and the other branches of the `select!` take a long time. Spawn such a section as a task
 /// instead.
 ///
-/// An async pool has no `CleanSessions`, so a raw transaction or `autocommit = 0` stays in the connection even with
-/// `max_hand_offs(0)`. Later sections can then return `Ok` although their writes are not committed. Run SQL that can
-/// leave such state on a connection outside the pool.
-///
 /// The backend `DB` is inferred. If you need to write out the type for a pool of `AsyncMariadbConnection`, use
 /// `NamedLockPool<P, Mariadb>`.
 pub struct NamedLockPool<P: ConnectionPool<DB>, DB: NamedLockBackend = Mysql>(Arc<Shared<P, DB>>);

@@ -32,7 +32,7 @@ use crate::{
         owned::Owned,
     },
     name::LockName,
-    pool::protocol::{HandOffCount, HandOffs, WaitTimes, checkout_limit, timed_out_in_queue},
+    pool::protocol::{HandOffCount, HandOffs, WaitTimes, after_checkout, checkout_limit, timed_out_in_queue},
     queue::tasks,
     section::{acquire::Request, outcome::Section},
     statement::backend::NamedLockBackend,
@@ -151,7 +151,7 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledSection<P, DB> {
         let mut retries_left = self.shared.pool.size();
         loop {
             let conn = self.check_out().await?;
-            let request = Request { first_wait: deadline.remaining(), ..self.request.clone() };
+            let request = after_checkout(&self.request);
             let failure = match acquire(&self.shared, conn, &self.lock, request, turns).await {
                 Ok(active) => return Ok(active),
                 Err(failure) => failure,
