@@ -59,8 +59,9 @@ pub(super) fn history(hook: &mut dyn Instrumentation) -> Option<&mut History> {
     hook.downcast_mut::<Hook>().map(|hook| &mut hook.history)
 }
 
-pub(super) fn deadlocks(hook: &dyn Instrumentation) -> u64 {
-    hook.downcast_ref::<Hook>().map_or(0, |hook| hook.deadlocks)
+/// Returns `None` if our hook is not installed.
+pub(super) fn deadlocks(hook: &dyn Instrumentation) -> Option<u64> {
+    hook.downcast_ref::<Hook>().map(|hook| hook.deadlocks)
 }
 
 /// Announces one of this crate's statements, which leave no transaction open, so that the hook does not inspect it.

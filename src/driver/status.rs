@@ -33,10 +33,13 @@ fn depth_with_test<C: AnyConnection>(conn: &mut C) -> QueryResult<u32> {
     Ok(depth.map_or(0, Into::into))
 }
 
-/// Returns a number that rises with an error after which the open transaction must not be committed: a deadlock, or a
-/// failure to roll back to a savepoint. The deadlock of a batch counts only if the connection has our hook.
+/// Returns a number that rises when a deadlock aborts the open transaction.
+///
+/// Without our hook, this falls back on Diesel's flag. That flag misses the deadlock of a batch, and is also set after
+/// a failure to roll back to a savepoint.
 pub(crate) fn aborts<C: AnyConnection>(conn: &mut C) -> u64 {
-    known_aborts(C::TransactionManager::transaction_manager_status_mut(conn)) + hook::deadlocks(conn.instrumentation())
+    hook::deadlocks(conn.instrumentation())
+        .unwrap_or_else(|| known_aborts(C::TransactionManager::transaction_manager_status_mut(conn)))
 }
 
 fn known_aborts(status: &mut TransactionManagerStatus) -> u64 {

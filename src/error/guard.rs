@@ -12,8 +12,8 @@ use super::NamedLockError;
 /// The error returned when a guard's lock could not be acquired or released. It contains the connection, so that the
 /// caller gets the connection back.
 ///
-/// Dropping this error drops the connection. The error is `Send` and `Sync` if the connection is `Send`, so `?` converts
-/// it into an `anyhow::Error`, as well as into a [`NamedLockError`].
+/// Dropping this error drops the connection. The error is `Send` and `Sync` if the connection is `Send`, so `?`
+/// converts it into an `anyhow::Error`, as well as into a [`NamedLockError`].
 pub struct GuardError<C> {
     /// The mutex is never locked. It only makes the error `Sync`, which a connection is not.
     conn: Mutex<C>,

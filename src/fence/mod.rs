@@ -81,11 +81,11 @@
 //!   they are the same lock on MySQL. On MariaDB they are two locks, so a write may be refused unnecessarily, but a
 //!   stale write is never accepted because of this.
 //! * **Tokens that are issued inside Diesel's test transaction** are rolled back with that transaction.
-//! * **Issuing a token commits the open transaction** of a
-//!   [session without autocommit](crate::docs::servers_and_proxies#sessions-without-autocommit). This is because the
-//!   token must be committed before you use it. The commit that `next_token` sends may have to wait for a backup. If
-//!   `KILL QUERY` interrupts the waiting commit, the server may roll back your changes without reporting an error. So
-//!   commit your own changes before you call `next_token`.
+//! * **Issuing a token commits the open transaction** of a [session without
+//!   autocommit](crate::docs::servers_and_proxies#sessions-without-autocommit). This is because the token must be
+//!   committed before you use it. The commit that `next_token` sends may have to wait for a backup. If `KILL QUERY`
+//!   interrupts the waiting commit, the server may roll back your changes without reporting an error. So commit your
+//!   own changes before you call `next_token`.
 
 // `blocking` and `nonblocking` contain the public functions, which are thin wrappers around `protocol`. `protocol`
 // checks the transaction state, calls `sql`, and converts the result into a token or a `FenceError`. `sql` contains the

@@ -56,8 +56,8 @@ pub(super) fn is_up_to_date<C: AnyConnection + MigrationHarness<C::Backend>>(
     // Check that the table exists without preparing a statement. If the database was dropped and created again,
     // ProxySQL may still have our prepared query in its cache, and disconnects when it can't prepare that query again.
     let rows = ready(can_read_versions::<Blocking, C>(conn)).then(|| ready(applied_versions::<Blocking, C>(conn)));
-    // Without autocommit, the queries have begun a transaction, which could block a process that is migrating. So commit
-    // the transaction.
+    // Without autocommit, the queries have begun a transaction, which could block a process that is migrating. So
+    // commit the transaction.
     let committed = ready(commit_with_retry::<Blocking, C>(conn));
     let (Some(Ok(rows)), Ok(()), Ok(wanted)) = (rows, committed, source.migrations()) else { return Ok(false) };
     let history = History::new(rows);

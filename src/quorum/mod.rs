@@ -67,8 +67,8 @@
 //    `Quorum::enter` pauses and starts a new attempt, until the deadline.
 // 3. If the attempt lacks a node after a long wait, it keeps its majority and reads again which nodes are writable. If
 //    none is, it reconnects to the failed nodes, and tries them without waiting. The section then begins, and the nodes
-//    that granted the lock become its members. Once a member is fit to be the home (`attempt/home.rs`), its
-//    worker lends its connection to the closure.
+//    that granted the lock become its members. Once a member is fit to be the home (`attempt/home.rs`), its worker
+//    lends its connection to the closure.
 // 4. Each worker checks three times per idle limit that its session still holds the lock. A member is removed if its
 //    session has lost the lock or stays silent. A worker whose session does not hold the lock tries to acquire it,
 //    unless the closure has that worker's connection. If too few members remain at any point, the lock is lost
@@ -280,8 +280,8 @@ type Turn = line::Turn<LockName, Infallible>;
 /// * Other code may acquire the same lock directly on one of the servers, for example with [`NamedLock::run`]. That
 ///   code and the quorum exclude each other only on that server.
 /// * If a client's machine vanishes while it holds the lock, a server may keep the lock held until the idle limit has
-///   passed. If that server is the first node, where all clients queue, the other clients must wait that long.
-///   If only their home stays busy, each section waits up to `answer_within` before it chooses another home.
+///   passed. If that server is the first node, where all clients queue, the other clients must wait that long. If only
+///   their home stays busy, each section waits up to `answer_within` before it chooses another home.
 /// * If the closure leaves its connection unused for the idle limit, the session on the home loses the lock. Wrap long
 ///   computations in [`keep_alive_while`](crate::NamedLockExt::keep_alive_while).
 /// * The API is blocking, and each section uses one thread per node. In an async service, call it inside

@@ -11,6 +11,7 @@ use diesel::result::QueryResult;
 
 use super::{
     queries::{is_in_transaction, ping, roll_back_raw_sql},
+    refusal::with_state,
     tracker::LockTracker,
 };
 use crate::{
@@ -22,7 +23,7 @@ use crate::{
     },
     statement::{
         session::{AUTOCOMMIT_ON, Ping},
-        state::{SessionState, WithState},
+        state::SessionState,
     },
 };
 
@@ -63,7 +64,7 @@ pub(super) fn watch_from_now<D: Driver<C>, C>(conn: &mut C, state: SessionState)
 }
 
 pub(crate) async fn read_state<D: Driver<C>, C>(conn: &mut C) -> Result<SessionState, Failed> {
-    let read = query_with_retry::<D, C, _>(conn, &WithState(&Ping)).await;
+    let read = query_with_retry::<D, C, _>(conn, &with_state::<D, C, _>(&Ping)).await;
     read.map(|((), state)| state).map_err(|error| Failed { number: None, error })
 }
 

@@ -34,6 +34,10 @@ const REPLACEMENT_PAUSE: Duration = Duration::from_millis(100);
 /// busy pool could use up all replacements of the process.
 const LONGEST_REFUSAL: Duration = Duration::from_secs(1);
 
+pub(super) fn with_state<D: Driver<C>, C, S>(statement: &S) -> WithState<'_, S> {
+    WithState { statement, reads_transport: D::uses_mysql_async() }
+}
+
 /// Sends a statement that requests locks, and stores the session's state in `state`.
 pub(super) async fn request_locks<'a, D: Driver<C>, C, S: Statement>(
     conn: &mut C,
@@ -45,7 +49,7 @@ where
     Mysql: QueryMetadata<<WithState<'a, S> as Query>::SqlType>,
     Mariadb: QueryMetadata<<WithState<'a, S> as Query>::SqlType>,
 {
-    let (response, found) = D::query_diagnosed(conn, &WithState(statement)).await?;
+    let (response, found) = D::query_diagnosed(conn, &with_state::<D, C, _>(statement)).await?;
     *state = Some(found);
     Ok(response)
 }
@@ -120,8 +124,8 @@ pub(crate) fn needs_other_connection<D: Driver<C>, C>(conn: &mut C, error: &Name
     }
 }
 
-/// Prepares for statements that a job or a migration sends without its lock. The inner error refuses the connection, as a section
-/// would, if it has switched to a socket or is inside a raw transaction.
+/// Prepares for statements that a job or a migration sends without its lock. The inner error refuses the connection, as
+/// a section would, if it has switched to a socket or is inside a raw transaction.
 #[cfg(any(feature = "job", feature = "migrations"))]
 pub(crate) async fn check_without_lock<D: Driver<C>, C>(
     conn: &mut C,

@@ -8,6 +8,7 @@ use super::{
     kill::kill_own,
     queries::{holds_lock, is_writable},
     raw_transaction,
+    refusal::with_state,
 };
 #[cfg(feature = "blocking")]
 use crate::statement::holder::{HeldOn, ServerIncarnation};
@@ -20,7 +21,7 @@ use crate::{
         holder::{LockOwnership, WhoHolds},
         session::Timeouts,
         slots::CountHeld,
-        state::{SessionState, WithState},
+        state::SessionState,
     },
 };
 
@@ -66,8 +67,8 @@ pub(crate) struct LockTracker {
     /// Whether the release asks for a raw transaction and rolls it back, even in a session that is not checked.
     pub(super) rolls_back_raw: bool,
     /// The server's abort of the outer transaction, if a statement of the release or of the clean-up has received it.
-    /// The methods in `abort` report it. Diesel's error is not `UnwindSafe`, and without the wrapper, the public guards
-    /// would not be either.
+    /// The methods in `abort` report it. Diesel's error is not `UnwindSafe`, and without the wrapper, the public
+    /// guards would not be either.
     pub(super) abort: AssertUnwindSafe<Option<Error>>,
     /// Whether the locks count as lost if the server is read-only. Only a leader's tracker sets this.
     needs_writable: bool,
@@ -162,7 +163,7 @@ impl LockTracker {
     /// the server is writable, and the closure has left no transaction open. If the result is `false`, call
     /// [`release`](Self::release) to find out the reason.
     pub(crate) async fn is_confirmed<D: Driver<C>, C>(&self, conn: &mut C) -> bool {
-        match query_with_retry::<D, C, _>(conn, &WithState(&WhoHolds { name: self.names.first() })).await {
+        match query_with_retry::<D, C, _>(conn, &with_state::<D, C, _>(&WhoHolds { name: self.names.first() })).await {
             Ok((ownership, state)) => self.is_confirmed_by::<D, C>(conn, ownership, state).await,
             Err(_) => false,
         }
@@ -172,7 +173,7 @@ impl LockTracker {
     /// the server on which it is held.
     #[cfg(feature = "blocking")]
     pub(crate) async fn confirmed_on<D: Driver<C>, C>(&self, conn: &mut C) -> Option<ServerIncarnation> {
-        let found = query_with_retry::<D, C, _>(conn, &WithState(&HeldOn::new(self.names.first()))).await;
+        let found = query_with_retry::<D, C, _>(conn, &with_state::<D, C, _>(&HeldOn::new(self.names.first()))).await;
         let ((ownership, server), state) = found.ok()?;
         self.is_confirmed_by::<D, C>(conn, ownership, state).await.then_some(server)
     }

@@ -29,18 +29,24 @@ pub(crate) struct SessionState {
 
 /// Appends a column with the [`SessionState`] to a query. The column comes last, so the server evaluates it after any
 /// wait for a lock.
-pub(crate) struct WithState<'a, S>(pub(crate) &'a S);
+pub(crate) struct WithState<'a, S> {
+    pub(crate) statement: &'a S,
+    /// Whether to read [`SessionState::is_transport_accepted`], which is otherwise `true`. This is not part of the
+    /// cache key, so it must be the same for all statements of a connection.
+    pub(crate) reads_transport: bool,
+}
 
 impl<DB: NamedLockBackend, S: QueryFragment<DB>> QueryFragment<DB> for WithState<'_, S> {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
-        self.0.walk_ast(out.reborrow())?;
+        self.statement.walk_ast(out.reborrow())?;
         // Only MySQL reads `/*!50700 */`, and only MariaDB `/*M! */`. In MariaDB 12 and later, `read_only` is one of
-        // several words instead of a number.
+        // several words instead of a number. `LOCATE` compares it with `0` and `OFF`, and is faster than `IN`.
         out.push_sql(
             ", /*!50700 @@global.read_only | @@global.innodb_read_only */ \
-             /*M! (CAST(@@global.read_only AS CHAR) NOT IN ('0', 'OFF')) | 16 | @@in_transaction << 5 */ \
-             | @@autocommit << 1 | (@@completion_type = 'CHAIN') << 2 | (@diesel_named_lock_socket IS NULL) << 3 state",
+             /*M! (LOCATE(@@global.read_only, '0OFF') = 0) | 16 | @@in_transaction << 5 */ \
+             | @@autocommit << 1 | (@@completion_type = 'CHAIN') << 2",
         );
+        out.push_sql(if self.reads_transport { " | (@diesel_named_lock_socket IS NULL) << 3 state" } else { " state" });
         Ok(())
     }
 }
@@ -62,15 +68,15 @@ where
     type Response = (S::Response, SessionState);
 
     fn wait(&self) -> Duration {
-        self.0.wait()
+        self.statement.wait()
     }
 
     fn is_cached(&self) -> bool {
-        self.0.is_cached()
+        self.statement.is_cached()
     }
 
     fn time_limit(&self) -> Option<u32> {
-        self.0.time_limit()
+        self.statement.time_limit()
     }
 
     fn read(&self, (row, bits): Self::Row) -> Self::Response {
@@ -82,6 +88,6 @@ where
             is_transport_accepted: !bit(3),
             in_transaction: bit(4).then_some(bit(5)),
         };
-        (self.0.read(row), state)
+        (self.statement.read(row), state)
     }
 }

@@ -80,8 +80,8 @@ fn a_timeout_reports_the_holders_current_statement() {
         let busy = scope.spawn(move || drop(sql_query("SELECT SLEEP(60) AS slept").execute(&mut elsewhere.conn)));
         wait_until("the holder to run its statement", || is_in_state(id, "User sleep"));
         let error = timeout_error_with_details(&name);
-        assert_eq!(holder_in(&error).statement.as_deref(), Some("SELECT SLEEP(60) AS slept"));
-        assert!(error.to_string().contains("running `SELECT SLEEP(60) AS slept`"), "{error}");
+        assert_eq!(holder_in(&error).statement.as_deref(), Some("SELECT SLEEP(…"));
+        assert!(error.to_string().contains("running `SELECT SLEEP(…`"), "{error}");
         kill(id);
         busy.join().unwrap();
     });
@@ -89,21 +89,21 @@ fn a_timeout_reports_the_holders_current_statement() {
 
 #[test]
 fn a_timeout_shows_the_holders_statement_on_one_line_and_without_control_characters() {
-    const STATEMENT: &str = "SELECT SLEEP(60), 'a\r\nERROR \u{1b}[2J' AS input";
+    const START: &str = "SELECT NULL AS `a\r\nERROR \u{1b}[J`, SLEEP(";
     let name = unique_name("control");
     let mut elsewhere = hold_elsewhere(&name);
     let id = elsewhere.id;
     let error = thread::scope(|scope| {
         // The `kill` below ends this `SLEEP` early.
-        scope.spawn(move || drop(sql_query(STATEMENT).execute(&mut elsewhere.conn)));
+        scope.spawn(move || drop(sql_query(format!("{START}60)")).execute(&mut elsewhere.conn)));
         wait_until("the holder to run its statement", || is_in_state(id, "User sleep"));
         let error = timeout_error_with_details(&name);
         kill(id);
         error
     });
-    assert_eq!(holder_in(&error).statement.as_deref(), Some(STATEMENT));
+    assert_eq!(holder_in(&error).statement, Some(format!("{START}…")));
     let message = error.to_string();
-    assert!(message.contains(r"running `SELECT SLEEP(60), 'a ERROR \u{1b}[2J' AS input`"), "{message:?}");
+    assert!(message.contains(r"running `SELECT NULL AS `a ERROR \u{1b}[J`, SLEEP(…`"), "{message:?}");
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use diesel::{connection::SimpleConnection, prelude::*, sql_query};
 use diesel_named_lock::{NamedLock, NamedLockError, pool::NamedLockPool};
-use testkit::{backend::DbConnection, common::*, deadlock::Deadlock};
+use testkit::{backend::DbConnection, common::*, deadlock::Deadlock, hooks::before_each_statement};
 
 type Work<'a> = &'a dyn Fn(&mut DbConnection) -> QueryResult<()>;
 type Method = fn(&NamedLock, Work) -> Result<(), NamedLockError>;
@@ -40,6 +40,18 @@ fn a_transaction_fails_if_its_closure_ignores_a_deadlock_of_a_query() {
 #[test]
 fn a_transaction_fails_if_its_closure_ignores_a_deadlock_of_a_batch() {
     assert_ignored_deadlock_fails(|conn, sql| conn.batch_execute(sql));
+}
+
+#[test]
+fn with_the_applications_own_hook_a_transaction_still_fails_after_a_deadlock_of_a_query() {
+    let (deadlock, mut conn) = (Deadlock::new(), connect());
+    conn.set_instrumentation(before_each_statement(|_| ()));
+    let result = NamedLock::new(unique_name("ignored")).unwrap().run_transaction(&mut conn, |conn| {
+        conn.batch_execute(&deadlock.first_write())?;
+        deadlock.start_rival();
+        Ok(sql_query(deadlock.losing_write()).execute(conn).is_err())
+    });
+    assert!(matches!(result, Err(NamedLockError::TransactionAborted { .. })), "{result:?}");
 }
 
 #[test]

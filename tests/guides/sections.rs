@@ -85,6 +85,7 @@ fn a_pool_without_a_statement_cache_takes_four_round_trips_for_a_section_even_af
     let lock = NamedLock::new(unique_name("uncached")).unwrap();
     let section = |conn: &mut _| lock.run(conn, |_| QueryResult::Ok(())).unwrap();
     for mut conn in check_out_all() {
+        section(&mut conn);
         assert_eq!(cold_round_trips_of(&mut conn, |conn| (0..3).for_each(|_| section(conn))), (3 * 2, 3 * 2));
     }
 }

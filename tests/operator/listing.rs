@@ -103,7 +103,7 @@ fn waiters_are_listed_in_the_order_in_which_they_get_the_lock() {
     let mut expected = Vec::new();
     let mut threads = Vec::new();
     // Put one waiter inside a transaction. This connection starts waiting last.
-    waiting[0].batch_execute("BEGIN").unwrap();
+    waiting[0].batch_execute("SET autocommit = 0; BEGIN").unwrap();
     while let Some(mut last) = waiting.pop() {
         expected.push(id(&mut last));
         threads.push(spawn_waiter(last, &name, &ran));

@@ -8,7 +8,7 @@ use diesel_named_lock::{
     quorum::{Quorum, QuorumError},
 };
 use testkit::{
-    common::{AMPLE_TIME, Manager, PATIENCE, unique_name, wait_for_some, wait_until},
+    common::{AMPLE_TIME, Manager, PATIENCE, unique_name, wait_until},
     round_trips::{session_status, statement_counts, warm_up},
 };
 
@@ -63,12 +63,9 @@ fn assert_round_trips(expected: i64, builder: impl Fn() -> Builder<Manager>, res
         pools.each_ref().map(|pool| statement_counts(&mut pool.get().unwrap()))
     };
     warm_up(section);
-    let [first, second] = wait_for_some("a section that the machine's load does not delay", || {
-        let before = [read_counts(), read_counts()];
-        let start = Instant::now();
-        section();
-        (start.elapsed() < SERVER_INFO_TTL).then_some(before)
-    });
+    let ([first, second], start) = ([read_counts(), read_counts()], Instant::now());
+    section();
+    let was_slow = start.elapsed() >= SERVER_INFO_TTL;
     let third = read_counts();
     for node in 0..NAMES.len() {
         // Reading the counters also increases them. Subtract that overhead, which is `second - first`.
@@ -76,6 +73,9 @@ fn assert_round_trips(expected: i64, builder: impl Fn() -> Builder<Manager>, res
             let [first, second, third] = [first, second, third].map(|counts| which(&counts[node]));
             third - second - (second - first)
         };
-        assert_eq!((added(|counts| counts.0), added(|counts| counts.1)), (expected, 0), "on {}", NAMES[node]);
+        // The first node is the home.
+        let allowed = expected..=expected + i64::from(was_slow && node == 0);
+        let (round_trips, prepared) = (added(|counts| counts.0), added(|counts| counts.1));
+        assert!(allowed.contains(&round_trips) && prepared == 0, "{round_trips} and {prepared} on {}", NAMES[node]);
     }
 }

@@ -47,7 +47,7 @@ fn depth_with_test<C: AnyConnection>(conn: &mut C) -> QueryResult<u32> {
 
 /// The async version of [`super::aborts`].
 pub(crate) fn aborts<C: AnyConnection>(conn: &mut C) -> u64 {
-    super::known_aborts(status(conn)) + hook::deadlocks(conn.instrumentation())
+    hook::deadlocks(conn.instrumentation()).unwrap_or_else(|| super::known_aborts(status(conn)))
 }
 
 /// Makes Diesel believe that no transaction is open.

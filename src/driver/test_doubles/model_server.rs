@@ -146,16 +146,16 @@ fn with_state<S: Statement>(response: Box<dyn Any>, in_transaction: bool) -> Box
 
 impl<S: Statement> Scripted for WithState<'_, S> {
     fn respond(&self, server: &mut Server) -> Box<dyn Any> {
-        with_state::<S>(self.0.respond(server), server.in_transaction)
+        with_state::<S>(self.statement.respond(server), server.in_transaction)
     }
 
     fn forged_responses(&self) -> Vec<Box<dyn Any>> {
-        self.0.forged_responses().into_iter().map(|forged| with_state::<S>(forged, false)).collect()
+        self.statement.forged_responses().into_iter().map(|forged| with_state::<S>(forged, false)).collect()
     }
 
     fn exchanges(&self, response: Option<&dyn Any>) -> Vec<Exchange> {
         let response = response.and_then(|response| response.downcast_ref::<(S::Response, SessionState)>());
-        self.0.exchanges(response.map(|(response, _)| response as &dyn Any))
+        self.statement.exchanges(response.map(|(response, _)| response as &dyn Any))
     }
 }
 

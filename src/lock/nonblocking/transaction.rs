@@ -43,8 +43,8 @@ where
     E: From<Error> + Send,
     for<'r> F: AsyncFnOnce(&'r mut C) -> Result<T, E> + AsyncWork<&'r mut C, Result<T, E>, Future: Send> + Send,
 {
-    // Close the connection if this future is dropped, but not if the drop is caused by a panic. After a panic, the guard
-    // or the release of the lock rolls the transaction back.
+    // Close the connection if this future is dropped, but not if the drop is caused by a panic. After a panic, the
+    // guard or the release of the lock rolls the transaction back.
     let mut conn = scopeguard::guard_on_success(conn, poison);
     let done = run(&mut **conn, name, work).await;
     ScopeGuard::into_inner(conn);

@@ -31,8 +31,8 @@ pub(crate) enum Transaction {
 pub(crate) struct Changes {
     /// The database that a migration has selected with `USE`.
     database: Option<String>,
-    /// Whether a migration has switched `sql_log_bin`. If only a mark's insertion reached the replicas, they would keep
-    /// that mark. If only its deletion did, their replication would stop.
+    /// Whether a migration has switched `sql_log_bin`. If only a mark's insertion reached the replicas, they would
+    /// keep that mark. If only its deletion did, their replication would stop.
     has_switched_log: bool,
 }
 
