@@ -288,9 +288,7 @@ mod tests {
     #[test]
     fn a_statement_is_cut_before_its_first_value_but_not_at_a_digit_in_a_name() {
         let cut = |sql: &str| SessionInfo { statement: Some(sql.into()), ..holder() }.without_values().statement;
-        for (sql, kept) in
-            [("UPDATE `t1` SET a_2 = -1.5", "UPDATE `t1` SET a_2 = -…"), ("DO x'ab'", "DO x…"), ("DO ?", "DO ?")]
-        {
+        for (sql, kept) in [("DO `t1`.a_2 = -1.5", "DO `t1`.a_2 = -…"), ("DO x'ab'", "DO x…"), ("DO ?", "DO ?")] {
             assert_eq!(cut(sql).as_deref(), Some(kept));
         }
     }

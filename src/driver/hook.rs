@@ -9,6 +9,7 @@ use std::{any::Any, mem};
 use diesel::connection::{DynInstrumentation, Instrumentation, InstrumentationEvent};
 
 use super::{
+    abort::is_serialization_failure,
     connection::AnyConnection,
     history::{History, may_begin_transaction},
     retry::has_state,
@@ -18,13 +19,21 @@ use super::{
 pub(super) struct Hook {
     has_failed: bool,
     has_cached: bool,
-    /// How many statements have failed with a deadlock. Diesel itself does not notice the deadlock of a batch.
-    deadlocks: u64,
+    deadlocks: Deadlocks,
     /// Whether the next statement comes from this crate or from Diesel's transaction manager.
     is_next_known: bool,
     /// Whether [`Driver::prepare_for_set`](super::Driver::prepare_for_set) has done its work.
     pub(super) is_ready_for_set: bool,
     pub(super) history: History,
+}
+
+/// How many statements have failed with a deadlock.
+#[derive(Default, Clone, Copy)]
+pub(crate) struct Deadlocks {
+    pub(crate) certain: u64,
+    /// The errors with a deadlock's SQLSTATE, which `SIGNAL` can also raise. For a batch, a blocking connection reports
+    /// nothing more precise.
+    pub(crate) possible: u64,
 }
 
 impl Instrumentation for Hook {
@@ -41,7 +50,8 @@ impl Instrumentation for Hook {
             | InstrumentationEvent::RollbackTransaction { .. } => self.is_next_known = true,
             InstrumentationEvent::FinishQuery { error: Some(error), .. } => {
                 self.has_failed = true;
-                self.deadlocks += u64::from(has_state(error, "40001"));
+                self.deadlocks.certain += u64::from(is_serialization_failure(error));
+                self.deadlocks.possible += u64::from(has_state(error, "40001"));
             }
             InstrumentationEvent::CacheQuery { .. } => self.has_cached = true,
             _ => {}
@@ -60,7 +70,7 @@ pub(super) fn history(hook: &mut dyn Instrumentation) -> Option<&mut History> {
 }
 
 /// Returns `None` if our hook is not installed.
-pub(super) fn deadlocks(hook: &dyn Instrumentation) -> Option<u64> {
+pub(super) fn deadlocks(hook: &dyn Instrumentation) -> Option<Deadlocks> {
     hook.downcast_ref::<Hook>().map(|hook| hook.deadlocks)
 }
 

@@ -9,7 +9,10 @@ use diesel::{
     result::QueryResult,
 };
 
-use super::{connection::AnyConnection, hook};
+use super::{
+    connection::AnyConnection,
+    hook::{self, Deadlocks},
+};
 
 /// Returns how many transactions and savepoints are open, as far as Diesel knows. A test transaction does not count.
 ///
@@ -33,18 +36,18 @@ fn depth_with_test<C: AnyConnection>(conn: &mut C) -> QueryResult<u32> {
     Ok(depth.map_or(0, Into::into))
 }
 
-/// Returns a number that rises when a deadlock aborts the open transaction.
+/// Returns the connection's counts of deadlocks, which abort the open transaction.
 ///
 /// Without our hook, this falls back on Diesel's flag. That flag misses the deadlock of a batch, and is also set after
 /// a failure to roll back to a savepoint.
-pub(crate) fn aborts<C: AnyConnection>(conn: &mut C) -> u64 {
+pub(crate) fn deadlocks<C: AnyConnection>(conn: &mut C) -> Deadlocks {
     hook::deadlocks(conn.instrumentation())
-        .unwrap_or_else(|| known_aborts(C::TransactionManager::transaction_manager_status_mut(conn)))
+        .unwrap_or_else(|| flagged_deadlock(C::TransactionManager::transaction_manager_status_mut(conn)))
 }
 
-fn known_aborts(status: &mut TransactionManagerStatus) -> u64 {
+fn flagged_deadlock(status: &mut TransactionManagerStatus) -> Deadlocks {
     let open = status.transaction_state().ok().and_then(|state| state.in_transaction.as_ref());
-    open.is_some_and(|open| open.requires_rollback_maybe_up_to_top_level).into()
+    Deadlocks { certain: open.is_some_and(|open| open.requires_rollback_maybe_up_to_top_level).into(), possible: 0 }
 }
 
 /// Tells Diesel that a transaction was begun or ended without Diesel's transaction manager.

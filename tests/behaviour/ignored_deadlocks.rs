@@ -62,6 +62,8 @@ fn a_transaction_commits_if_its_closure_ignores_an_error_that_keeps_it_open() {
             conn.batch_execute(&deadlock.first_write())?;
             sql_query(deadlock.duplicate_key()).execute(conn).unwrap_err();
             conn.transaction(|conn| conn.batch_execute(&deadlock.duplicate_key())).unwrap_err();
+            // An application may raise the SQLSTATE of a deadlock for its own conflicts.
+            conn.batch_execute("SIGNAL SQLSTATE '40001'").unwrap_err();
             Ok(())
         });
         result.unwrap();

@@ -20,8 +20,7 @@ pub fn scenarios() -> Vec<Scenario> {
         // The closure releases the lock, and another session acquires it. The section must report the loss, but keep
         // its healthy connection and leave the other session's lock alone.
         scenario("lock_released_by_hand", lock_released_by_hand, &[Lost]).since("the thief's release").pool(&[Kept]),
-        // Neither Diesel nor this crate notices a raw `BEGIN`, so the lock is released and the transaction stays open.
-        scenario("raw_begin_left_open", raw_begin_left_open, &[Ok]).pool(&[Kept]),
+        scenario("raw_begin_left_open", raw_begin_left_open, &[TransactionLeftOpen]).pool(&[Kept]),
         scenario("transaction_left_open", transaction_left_open, &[TransactionLeftOpen]).pool(&[Kept]),
     ]
 }
@@ -89,7 +88,7 @@ fn raw_begin_left_open(fixture: &Fixture) {
     });
     fixture.check(fixture.value_in(&table) == Some(0), "the raw transaction was committed");
     let query = format!("SELECT a AS number FROM {table}");
-    fixture.check(number(&mut conn, &query) == Some(7), "the raw transaction was rolled back");
+    fixture.check(number(&mut conn, &query) == Some(0), "the raw transaction is still open");
     fixture.check_lock_and_pool(conn, &pool);
 }
 

@@ -9,7 +9,11 @@ use diesel_named_lock::{
     migration::{self, MigrationError, MigrationExt},
 };
 use log::Level;
-use testkit::{common::*, logged::logged};
+use testkit::{
+    clusters::{connect_to, start},
+    common::*,
+    logged::logged,
+};
 
 use crate::{fixture::*, prices::guides_sql};
 
@@ -155,4 +159,16 @@ fn only_a_process_that_has_to_wait_logs_a_line_at_info() {
     other_process.join().unwrap();
     entries.retain(|entry| entry.level <= Level::Info);
     assert!(matches!(&entries[..], [wait] if wait.level == Level::Info && wait.text.contains(&name)), "{entries:?}");
+}
+
+#[test]
+fn on_another_server_that_is_read_only_only_a_lock_that_allows_it_migrates() {
+    let (server, folder) = (start(&[]), three_tables());
+    let mut conn = connect_to(&server);
+    conn.batch_execute("SET GLOBAL read_only = 1").unwrap();
+    let refused = conn.run_pending_migrations_locked(source(&folder), AMPLE_TIME);
+    assert!(matches!(refused, Err(MigrationError::Lock(NamedLockError::ReadOnly { .. }))), "{refused:?}");
+    let lock = migration::database_lock(&mut conn).unwrap().allow_read_only();
+    assert_eq!(lock.run(&mut conn, |conn| migration::run_pending(conn, source(&folder))).unwrap().len(), 3);
+    assert_eq!(conn.run_pending_migrations_locked(source(&folder), AMPLE_TIME).unwrap(), []);
 }

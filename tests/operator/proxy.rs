@@ -139,7 +139,9 @@ mod clusters {
             // Leave a `LAST_INSERT_ID` in the replica's session. `next_token` must not mistake that stale value for a
             // token.
             number(&mut conn, "SELECT LAST_INSERT_ID(7) AS number");
-            let error = conn.with_named_lock(&name, AMPLE_TIME, |conn| fence::next_token(conn, &name)).unwrap_err();
+            // One of the routes sends the lock's statements to the replica.
+            let lock = diesel_named_lock::NamedLock::new(&name).unwrap().allow_read_only();
+            let error = lock.run(&mut conn, |conn| fence::next_token(conn, &name)).unwrap_err();
             assert!(error.to_string().contains("proxy"), "{error}");
             assert_finding(&server_report(&mut conn).unwrap(), Topic::Proxy, Severity::Danger, "several servers");
         }

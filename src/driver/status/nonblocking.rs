@@ -45,9 +45,9 @@ fn depth_with_test<C: AnyConnection>(conn: &mut C) -> QueryResult<u32> {
     Ok(status(conn).transaction_depth()?.map_or(0, Into::into))
 }
 
-/// The async version of [`super::aborts`].
-pub(crate) fn aborts<C: AnyConnection>(conn: &mut C) -> u64 {
-    hook::deadlocks(conn.instrumentation()).unwrap_or_else(|| super::known_aborts(status(conn)))
+/// The async version of [`super::deadlocks`]. diesel-async recognises the deadlock of a batch, so one count is enough.
+pub(crate) fn deadlocks<C: AnyConnection>(conn: &mut C) -> u64 {
+    hook::deadlocks(conn.instrumentation()).unwrap_or_else(|| super::flagged_deadlock(status(conn))).certain
 }
 
 /// Makes Diesel believe that no transaction is open.

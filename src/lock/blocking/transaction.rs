@@ -6,11 +6,15 @@ use crate::{
     driver::{
         blocking::{Blocking, ready},
         connection::AnyConnection,
+        hook::Deadlocks,
         prepared_transaction, status,
     },
     error::NamedLockError,
     name::LockName,
-    section::queries::{roll_back_after_failed_commit, roll_back_raw_sql},
+    section::{
+        queries::{roll_back_after_failed_commit, roll_back_raw_sql},
+        raw_transaction::is_explicit_one_open,
+    },
 };
 
 /// Runs `work` inside a transaction, like Diesel's `transaction`, but retries a `ROLLBACK` that `KILL QUERY` has
@@ -37,9 +41,9 @@ where
     let is_outermost = !is_test && status::depth(conn) == Ok(0);
     let (mut error, mut was_healthy) = (None, false);
     let work = |conn: &mut C| {
-        let earlier_aborts = status::aborts(conn);
+        let earlier = status::deadlocks(conn);
         let mut value = work(conn);
-        if value.is_ok() && status::aborts(conn) > earlier_aborts {
+        if value.is_ok() && has_deadlocked(conn, earlier) {
             value = Err(Error::from(NamedLockError::TransactionAborted { name: name.clone() }).into());
         }
         let value = value.map_err(|work_error| {
@@ -74,4 +78,11 @@ where
         (Err(_), Some(work_error)) if failed_to_roll_back || status::depth(conn).is_err() => Err(work_error),
         (Err(diesel_error), _) => Err(diesel_error.into()),
     }
+}
+
+/// Returns whether a deadlock has aborted the transaction since the counts were `earlier`.
+fn has_deadlocked<C: AnyConnection>(conn: &mut C, earlier: Deadlocks) -> bool {
+    let now = status::deadlocks(conn);
+    now.certain > earlier.certain
+        || now.possible > earlier.possible && !ready(is_explicit_one_open::<Blocking, C>(conn))
 }

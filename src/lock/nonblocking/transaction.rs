@@ -86,9 +86,9 @@ where
     // panic on the next such statement in a debug build.
     status::depth(conn)?;
     C::TransactionManager::begin_transaction(conn).await?;
-    let earlier_aborts = status::aborts(conn);
+    let earlier_deadlocks = status::deadlocks(conn);
     match work(&mut *conn).await {
-        Ok(_) if status::aborts(conn) > earlier_aborts => {
+        Ok(_) if status::deadlocks(conn) > earlier_deadlocks => {
             roll_back(conn).await?;
             Err(Error::from(NamedLockError::TransactionAborted { name: name.clone() }).into())
         }
