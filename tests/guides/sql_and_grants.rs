@@ -49,7 +49,7 @@ fn a_section_sends_the_documented_statements() {
 }
 
 #[tokio::test]
-async fn an_async_section_adds_only_the_nonce() {
+async fn an_async_section_adds_only_the_nonce_and_the_variable_for_its_socket() {
     let (mut conn, (record, sent)) = (testkit::nonblocking::connect().await, recorder());
     diesel_async::AsyncConnection::set_instrumentation(&mut conn, record);
     nonblocking::NamedLock::new(unique_name("sql"))
@@ -60,7 +60,8 @@ async fn an_async_section_adds_only_the_nonce() {
     let without_nonce = sent
         .try_iter()
         .filter(|query| query.contains("_LOCK("))
-        .map(|query| format!("SELECT {}", query.split_once(") nonce, ").unwrap().1));
+        .map(|query| format!("SELECT {}", query.split_once(") nonce, ").unwrap().1))
+        .map(|query| query.replace(" | (@diesel_named_lock_socket IS NULL) << 3", ""));
     assert_eq!(Vec::from_iter(without_nonce), documented());
 }
 

@@ -13,7 +13,7 @@ use diesel::{
     prelude::*,
 };
 use diesel_named_lock::{
-    NamedLockError, NamedLockExt, fence,
+    NamedLock, NamedLockError, fence,
     operator::{Severity, Topic, server_report},
     permits::Permits,
 };
@@ -140,7 +140,7 @@ mod clusters {
             // token.
             number(&mut conn, "SELECT LAST_INSERT_ID(7) AS number");
             // One of the routes sends the lock's statements to the replica.
-            let lock = diesel_named_lock::NamedLock::new(&name).unwrap().allow_read_only();
+            let lock = NamedLock::new(&name).unwrap().allow_read_only();
             let error = lock.run(&mut conn, |conn| fence::next_token(conn, &name)).unwrap_err();
             assert!(error.to_string().contains("proxy"), "{error}");
             assert_finding(&server_report(&mut conn).unwrap(), Topic::Proxy, Severity::Danger, "several servers");
