@@ -53,7 +53,11 @@ fn a_reader_that_does_not_wait_is_refused_without_a_retry_while_a_writer_waits()
     wait_until_waiting(writing);
     let (mut conn, (query, queries)) = (connect(), std::sync::mpsc::channel());
     conn.set_instrumentation(move |event: InstrumentationEvent<'_>| {
-        query.send(matches!(event, InstrumentationEvent::StartQuery { .. })).unwrap();
+        // With the application's own hook, MySQL needs a separate test for a raw transaction.
+        let is_test = |sql: String| sql.contains("session_track_gtids");
+        query
+            .send(matches!(event, InstrumentationEvent::StartQuery { query, .. } if !is_test(query.to_string())))
+            .unwrap();
     });
     assert_eq!(lock.shared().try_run(&mut conn, |_| Outcome::Ok(())).unwrap(), None);
     assert_eq!(queries.try_iter().filter(|is_start| *is_start).count(), 3);
