@@ -52,6 +52,8 @@ METHOD = f"""## Method
 * **Network latency** is simulated by a proxy that delays each message.
 * **CPU time per call** is that of the client and the server together, unless the row says otherwise. In the rows with
   locks held, other sessions hold those locks, 50 per session.
+* **Migrations** each update one row, through the Unix socket and on a new connection. The server flushes each commit to
+  the disk. The first table includes the work that a call does only once, such as restoring the session's settings.
 * **Instructions** are counted by callgrind, and round trips are counted by the server.
 * **`Permits`** is compared with two semaphores that are built on a table. One reads a counter with `FOR UPDATE`, and
   the other locks one row per permit with `SKIP LOCKED`. Both poll every 2 ms."""
