@@ -69,8 +69,8 @@ pub(crate) struct ServerId(pub(crate) String);
 /// The query that returns a [`ServerInfo`]. With `IS_FAST`, it fails on a MariaDB that lacks InnoDB or was built
 /// without Galera.
 ///
-/// This query reports [`Cluster::Group`] for any MySQL with GTIDs, which a group needs. [`HasGroupName`] tells whether
-/// that is true, but is too slow to run for every section.
+/// This query reports [`Cluster::Group`] for any MySQL in GTID mode, which a group needs. [`HasGroupName`] tells
+/// whether that is true, but is too slow to run for every section.
 pub(crate) struct ReadServerInfo<const IS_FAST: bool>;
 
 impl<DB: NamedLockBackend, const IS_FAST: bool> QueryFragment<DB> for ReadServerInfo<IS_FAST> {
