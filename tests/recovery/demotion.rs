@@ -276,10 +276,12 @@ async fn a_leader_on_a_demoted_primary_steps_down_and_is_elected_on_the_new_one(
 fn a_candidate_that_allows_a_read_only_server_leads_there() {
     let server = start(&["--read-only=ON"]);
     let pool = r2d2_of(server.url(), 1);
-    let leader =
-        LeaderElection::new("replica", move || pool.get()).unwrap().allow_read_only().campaign(AMPLE_TIME).unwrap();
+    let election = LeaderElection::new("replica", move || pool.get()).unwrap().allow_read_only();
+    let leader = election.campaign(AMPLE_TIME).unwrap();
     assert!(!leader.stepped_down(SECOND));
     leader.resign().unwrap();
+    let refused = election.require_writable().campaign(SECOND).map(drop).unwrap_err();
+    assert!(refused.to_string().contains("read-only"), "{refused}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
