@@ -55,7 +55,8 @@ pub mod job {
 
     pub use crate::job::{
         JobError, JobOutcome, JobRun, JobState, JobStatus, LedgerEntry, LedgerError,
-        nonblocking::{AsyncJobWork, SingletonJob, read_ledger, server_time},
+        monitor::nonblocking::{read_ledger, server_time},
+        nonblocking::{AsyncJobWork, SingletonJob},
     };
 }
 

@@ -34,8 +34,8 @@
 //
 // `sql` builds the statements, and `ledger` executes, retries and commits them. `row` interprets one row, with the help
 // of `flags` and `server_time`, and `snapshot` combines the rows of one job. `due` and `period` compute when a job is
-// due, without any I/O. `status` and `maintenance` implement the operations that don't run the job. `singleton`,
-// `outcome` and `error` define the public types.
+// due, without any I/O. `status`, `monitor` and `maintenance` implement the operations that don't run the job.
+// `singleton`, `outcome` and `error` define the public types.
 
 #[cfg(feature = "blocking")]
 mod blocking;
@@ -45,6 +45,7 @@ mod error;
 mod flags;
 mod ledger;
 mod maintenance;
+pub(crate) mod monitor;
 #[cfg(feature = "async")]
 pub(crate) mod nonblocking;
 mod outcome;
@@ -58,10 +59,9 @@ mod sql;
 mod start;
 mod status;
 
-#[cfg(feature = "blocking")]
-pub use self::blocking::{read_ledger, server_time};
 pub use self::{
     error::{JobError, LedgerError},
+    monitor::*,
     outcome::{JobOutcome, JobRun, JobState, JobStatus, LedgerEntry},
     singleton::SingletonJob,
 };

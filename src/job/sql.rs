@@ -7,6 +7,8 @@
 //! and convert it. The empty key is written as `x''`, because MariaDB treats an empty string literal or parameter as
 //! NULL if the session's `sql_mode` includes `EMPTY_STRING_IS_NULL`.
 
+pub(super) mod listing;
+
 use std::{
     marker::PhantomData,
     time::{SystemTime, UNIX_EPOCH},
@@ -32,7 +34,6 @@ use crate::{
 
 const NOW: &str = "UTC_TIMESTAMP(6)";
 const EPOCH: &str = "CAST('1970-01-01' AS DATETIME(6))";
-const ALL_IN_ORDER: &str = "ORDER BY job, job_key LIMIT 18446744073709551615";
 
 /// A statement that returns rows of the SQL type `ST`, or a part of a statement.
 #[derive(Clone, PartialEq)]
@@ -176,15 +177,6 @@ pub(super) fn snapshot(job: &str, key: Option<&str>, policy: &Policy) -> Fragmen
         if needs_key_runs { unflagged_key_runs(policy.period.is_some()) } else { raw("NULL") },
         sql("WHERE job = ? AND job_key IN (?) LIMIT 3", [bytes(job), keys]),
     )
-}
-
-pub(super) fn read_all() -> Fragment<RowSqlType> {
-    select(unflagged_key_runs(false), raw(ALL_IN_ORDER))
-}
-
-pub(super) fn unsuccessful_keys(job: &str) -> Fragment<RowSqlType> {
-    let filter = "WHERE job = ? AND ? AND (ended_at IS NULL OR error IS NOT NULL) ?";
-    select(raw("NULL"), sql(filter, [bytes(job), is_key(), raw(ALL_IN_ORDER)]))
 }
 
 fn is_key() -> Fragment {

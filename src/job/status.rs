@@ -61,7 +61,7 @@ impl SingletonJob {
 
     pub(super) async fn find_given_up_keys<D: Driver<C>, C>(&self, conn: &mut C) -> Result<Vec<String>, JobError> {
         self.check_values()?;
-        let rows = ledger::read::<D, C>(conn, &sql::unsuccessful_keys(self.name().as_str())).await;
+        let rows = ledger::read::<D, C>(conn, &sql::listing::unsuccessful_keys(self.name().as_str())).await;
         // If this job has periods, its retry options apply to the periods, so don't judge its keys by them.
         let policy = if self.policy.period.is_some() { Policy::default() } else { self.policy.clone() };
         let mut keys = Vec::new();
@@ -78,7 +78,7 @@ impl SingletonJob {
 }
 
 pub(super) async fn read_all<D: Driver<C>, C>(conn: &mut C) -> Result<Vec<LedgerEntry>, LedgerError> {
-    let rows = ledger::read::<D, C>(conn, &sql::read_all()).await?;
+    let rows = ledger::read::<D, C>(conn, &sql::listing::read_all()).await?;
     let (periods, rows): (Vec<_>, Vec<_>) = rows.into_iter().partition(Row::is_period_row);
     let mut periods: HashMap<_, _> = periods.into_iter().map(|row| (row.job(), row)).collect();
     let mut entries = Vec::with_capacity(rows.len());
