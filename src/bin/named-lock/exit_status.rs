@@ -40,7 +40,8 @@ pub fn from_wait_status(status: WaitStatus) -> u8 {
 pub const PROGRAM_HELP: &str = "\
 Exit status (for the statuses of `run` and `doctor`, see their --help):
    0  success
-   1  `holder` found no holder, `break` killed no session, or `quorum` found no majority
+   1  `holder` found no holder, `break` killed no session, `quorum` found no majority, or
+      `make-due` found no recorded run
   64  the command line is wrong, or names no server
   69  the server can't be reached, or refused the login or a query
   74  the output can't be written";
@@ -67,20 +68,6 @@ Exit status, in the convention of monitoring plugins:
       inconclusive
    2  CRITICAL: locks may not be exclusive here
    3  UNKNOWN: the server can't be reached, or the command line is wrong";
-
-pub const JOBS_HELP: &str = "\
-Exit status with --success-within, in the convention of monitoring plugins:
-   0  OK: the job has succeeded within that time
-   2  CRITICAL: the job has not succeeded within that time, has never run, or has given up on its
-      last period or on a key
-   3  UNKNOWN: the table of job runs can't be read, or the command line is wrong";
-
-pub const HOLDER_HELP: &str = "\
-Exit status:
-   0  the lock is held
-   1  the lock is free
-  64  the command line is wrong, or names no server
-  69  the server can't be reached, or refused the login or a query";
 
 pub const QUORUM_HELP: &str = "\
 Exit status:

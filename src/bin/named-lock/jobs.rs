@@ -2,6 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
+use clap::Args;
 use diesel_named_lock::{
     LockName,
     nonblocking::job::{JobError, JobState, LedgerEntry, LedgerError, SingletonJob, read_ledger, server_time},
@@ -12,16 +13,44 @@ use serde_json::{Value, json};
 use crate::{
     exit_status,
     failure::Failure,
-    options::JobsOptions,
     output::{one_line, print},
     server::{ServerOptions, with_response_limit},
     table::table,
+    values::{positional_name, positive_duration},
 };
 
 /// When a job's command fails, `named-lock run` records the error as this prefix followed by the exit status.
 pub const EXIT_STATUS_PREFIX: &str = "exit status ";
 
 const HEADER: [&str; 7] = ["JOB", "KEY", "RUNS", "STARTED", "TOOK", "WHERE", "STATE"];
+
+const HELP: &str = "\
+Exit status with --success-within, in the convention of monitoring plugins:
+   0  OK: the job has succeeded within that time
+   2  CRITICAL: the job has not succeeded within that time, has never run, or has given up on its
+      last period or on a key
+   3  UNKNOWN: the table of job runs can't be read, or the command line is wrong";
+
+/// Lists the last run of each singleton job and of each job key, as recorded in the URL's database
+#[derive(Args)]
+#[command(after_help = HELP)]
+pub struct JobsOptions {
+    /// Show only this job
+    #[arg(value_parser = positional_name)]
+    pub name: Option<LockName>,
+
+    /// Print JSON
+    #[arg(long)]
+    pub json: bool,
+
+    /// Act as a monitoring check. Fail if the job has not succeeded within this time, such as 26h. Also fail if the
+    /// job's last period or any of its keys is given up, which means that all attempts have failed
+    #[arg(long, value_name = "TIME", value_parser = positive_duration, requires = "name", conflicts_with = "json")]
+    pub success_within: Option<Duration>,
+
+    #[command(flatten)]
+    pub server: ServerOptions,
+}
 
 pub async fn jobs(options: &JobsOptions) -> Result<u8, Failure> {
     if let (Some(name), Some(limit)) = (&options.name, options.success_within) {

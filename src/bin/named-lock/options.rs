@@ -1,7 +1,5 @@
 //! The definition of the command line. The `///` comments on clap's types and fields are the text of `--help`.
 
-use std::time::Duration;
-
 use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 use diesel_named_lock::LockName;
@@ -9,9 +7,12 @@ use diesel_named_lock::LockName;
 use crate::{
     exit_status,
     failure::Failure,
+    holder::HolderOptions,
+    jobs::JobsOptions,
+    make_due::MakeDueOptions,
     run::{RunOptions, has_launcher},
     server::{Credentials, Node, ServerOptions, nodes},
-    values::{positional_name, positive_duration, warn_about_unit_m},
+    values::{positional_name, warn_about_unit_m},
 };
 
 /// Runs commands under named locks of a MySQL or MariaDB server, and inspects those locks
@@ -73,6 +74,7 @@ pub enum Action {
     Holder(HolderOptions),
     Quorum(QuorumOptions),
     Jobs(JobsOptions),
+    MakeDue(MakeDueOptions),
     Init(InitOptions),
     /// Prints a manual page: `named-lock man run | man -l -`
     Man {
@@ -139,21 +141,6 @@ pub struct BreakOptions {
     pub server: ServerOptions,
 }
 
-/// Prints which session currently holds a lock
-///
-/// Each permit has its own lock name, and so does each holder of a shared lock. To look up such a lock, give the name
-/// that `list` prints for it.
-#[derive(Args)]
-#[command(after_help = exit_status::HOLDER_HELP)]
-pub struct HolderOptions {
-    /// The name of the lock as `list` prints it, such as mail, mail:permit#2 or mail:shared#1
-    #[arg(value_parser = positional_name)]
-    pub name: LockName,
-
-    #[command(flatten)]
-    pub server: ServerOptions,
-}
-
 /// Prints which session holds a lock on each node of a quorum, and whether the lock is held on a majority
 ///
 /// Give the same nodes that your applications use with `diesel_named_lock::quorum`. An application that holds the lock
@@ -184,27 +171,6 @@ impl QuorumOptions {
     pub fn nodes(&self) -> Result<Vec<Node>, Failure> {
         nodes(&self.nodes, &self.credentials)
     }
-}
-
-/// Lists the last run of each singleton job and of each job key, as recorded in the URL's database
-#[derive(Args)]
-#[command(after_help = exit_status::JOBS_HELP)]
-pub struct JobsOptions {
-    /// Show only this job
-    #[arg(value_parser = positional_name)]
-    pub name: Option<LockName>,
-
-    /// Print JSON
-    #[arg(long)]
-    pub json: bool,
-
-    /// Act as a monitoring check. Fail if the job has not succeeded within this time, such as 26h. Also fail if the
-    /// job's last period or any of its keys is given up, which means that all attempts have failed
-    #[arg(long, value_name = "TIME", value_parser = positive_duration, requires = "name", conflicts_with = "json")]
-    pub success_within: Option<Duration>,
-
-    #[command(flatten)]
-    pub server: ServerOptions,
 }
 
 /// Prints or applies the SQL that creates and upgrades the tables for fencing tokens and singleton jobs

@@ -1,0 +1,1 @@
+//! `jobs --success-within`, the check for monitoring systems.

@@ -1,0 +1,1 @@
+//! Env, option and password files as people save them.

@@ -1,0 +1,1 @@
+//! Users' text stays text in each output of the program.
