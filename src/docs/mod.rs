@@ -99,10 +99,6 @@ pub mod verification {}
 pub mod comparison {}
 
 #[doc = include_str!("links.md")]
-#[doc = include_str!("../../docs/upgrading.md")]
-pub mod upgrading {}
-
-#[doc = include_str!("links.md")]
 #[doc = include_str!("../../docs/installation.md")]
 pub mod installation {}
 

@@ -173,9 +173,9 @@ fn tables_that_were_made_by_hand_are_adopted() {
 }
 
 #[test]
-fn the_sql_of_the_upgrade_guide_works_and_migrations_can_follow() {
+fn the_guides_sql_for_the_oldest_format_works_and_migrations_can_follow() {
     let database = database_of(FIRST_RELEASE);
-    let (_, section) = include_str!("../../docs/upgrading.md").split_once("\n## Tables\n").unwrap();
+    let (_, section) = include_str!("../../docs/migrations.md").split_once("\n## The crate's tables\n").unwrap();
     run_sql_of(section, &mut database.connect());
     assert_eq!(checked_token(&database).unwrap(), 4);
     upgrade(&database);
