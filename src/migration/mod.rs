@@ -166,7 +166,7 @@ use crate::{
     },
     error::NamedLockError,
     lock::NamedLock,
-    name::{LockName, folded},
+    name::{LockName, MIGRATIONS_PREFIX as LOCK_PREFIX},
     statement::backend::NamedLockBackend,
 };
 
@@ -370,8 +370,6 @@ impl<DB: NamedLockBackend, C: NamedLockConnection<DB> + MigrationHarness<DB> + '
 /// ```
 pub const IDLE_LIMIT: Duration = Duration::from_secs(30);
 
-const LOCK_PREFIX: &str = "diesel-migrations";
-
 /// Returns the lock that [`MigrationExt`] acquires. Each database of a server has its own lock, so that applications on
 /// different databases don't wait for each other.
 ///
@@ -413,9 +411,8 @@ pub fn database_lock<C: AnyConnection>(conn: &mut C) -> Result<NamedLock, Migrat
         }
         Err(failed) => return Err(MigrationError::unplanned(failed.error)),
     };
-    let database = folded(&database.ok_or(MigrationError::NoDatabase)?);
+    let name = LockName::for_migrations(&database.ok_or(MigrationError::NoDatabase)?);
     proxysql::keep_batches_working(conn).map_err(NamedLockError::Database)?;
     cache::clear_on_any_driver(conn);
-    let lock = NamedLock::new(LockName::hashed(&format!("{LOCK_PREFIX}:{database}")))?;
-    Ok(lock.idle_limit(IDLE_LIMIT))
+    Ok(NamedLock::new(name)?.idle_limit(IDLE_LIMIT))
 }

@@ -31,6 +31,8 @@ pub(crate) use self::folding::folded;
 use self::text::{Text, excerpt};
 use crate::escape::Escaped;
 
+pub(crate) const MIGRATIONS_PREFIX: &str = "diesel-migrations";
+
 /// A validated lock name that is cheap to clone.
 ///
 /// A name has 1 to 64 characters, and must not contain NUL or a character above U+FFFF (such as an emoji). These rules
@@ -196,6 +198,14 @@ impl LockName {
             name.push_str(&format!("{byte:02x}"));
         }
         Self(name.into())
+    }
+
+    /// Returns the name of the lock for the migrations of `database`. This function is public only for the program
+    /// `named-lock`, which has no blocking connection for `migration::database_lock`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_migrations(database: &str) -> Self {
+        Self::hashed(&format!("{MIGRATIONS_PREFIX}:{}", folded(database)))
     }
 
     /// Creates a name that no other session uses, by hashing `purpose` with the process id, a counter and the time.

@@ -77,15 +77,19 @@ fn init_apply_waits_for_the_migration_lock_and_later_migrations_still_succeed() 
     use diesel_named_lock::migration::{MIGRATIONS, database_lock};
     use testkit::{common::*, database::database_named, program::Program};
 
-    let database = database_named(unique_name("Shop"));
-    let mut conn = database.connect();
-    let migrating = database_lock(&mut conn).unwrap().acquire(database.connect()).unwrap();
+    // `str::to_lowercase` and the crate's case folding disagree about `İ`, and about a final `Σ`.
+    let database = database_named(unique_name("Shop_İzmir_ΟΔΟΣ"));
+    // Diesel does not decode the database's name in a URL.
+    let mut conn = connect();
+    conn.batch_execute(&format!("USE {}", database.name)).unwrap();
+    let migrating = database_lock(&mut conn).unwrap().acquire(connect()).unwrap();
     let hosts = [(); 2].map(|()| Program::start(&mut fixture::tool_at(&database.url, &["init", "--apply"])));
     let waiters =
         format!("SELECT COUNT(*) AS number FROM {} WHERE STATE = 'User lock' AND DB = DATABASE()", process_list());
     wait_until("both hosts to wait", || number(&mut conn, &waiters) == Some(2));
     drop(migrating);
     assert_eq!(hosts.map(|mut host| host.status()), [0; 2]);
-    assert!(database.has_table("named_lock_ledger") && conn.applied_migrations().unwrap().is_empty());
+    assert_eq!(number(&mut conn, "SELECT COUNT(*) AS number FROM named_lock_ledger"), Some(0));
+    assert!(conn.applied_migrations().unwrap().is_empty());
     conn.run_pending_migrations(MIGRATIONS).unwrap();
 }

@@ -36,9 +36,7 @@ pub async fn init(options: &InitOptions) -> Result<u8, Failure> {
 /// effect on our tables, and the application then records the migrations itself.
 async fn apply(address: &Address, sql: String) -> Result<(), Failure> {
     let database = address.database().ok_or_else(|| Failure::usage("the URL names no database for the tables"))?;
-    // Build the same lock as `migration::database_lock`. We can't call that function, because it needs a blocking
-    // connection.
-    let lock = NamedLock::new(LockName::hashed(&format!("diesel-migrations:{}", database.to_lowercase())))?;
+    let lock = NamedLock::new(LockName::for_migrations(&database))?;
     let failed =
         |error| Failure::unavailable(format!("the tables in `{database}` can't be created or upgraded: {error}"));
     let mut conn = address.connect().await?;
