@@ -165,6 +165,10 @@ mod session;
 mod statement;
 mod time;
 
+// This export is only for the program `named-lock`, and is not part of the API.
+#[cfg(feature = "cli")]
+#[doc(hidden)]
+pub use self::escape::Escaped;
 #[cfg(feature = "blocking")]
 pub use self::{
     driver::connection::{AnyConnection, NamedLockConnection},

@@ -1,6 +1,6 @@
 //! The error type of the `operator` module.
 
-use crate::{name::LockName, session::ConnectionId};
+use crate::{escape::Escaped, name::LockName, session::ConnectionId};
 
 type Diesel = diesel::result::Error;
 
@@ -35,7 +35,7 @@ pub enum OperatorError {
     },
 
     /// The connection's account lacks a privilege.
-    #[error("account may not {what}; an administrator can allow it: {grant}")]
+    #[error("account may not {what}; an administrator can allow it: {}", Escaped(.grant))]
     #[non_exhaustive]
     Denied {
         /// The action that the account is not allowed to perform.

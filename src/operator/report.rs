@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use crate::escape::Escaped;
+
 /// The findings of [`server_report`](super::server_report) about a server. Format it with `{}` to get a human-readable
 /// report.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -109,16 +111,16 @@ impl ServerReport {
 
 impl fmt::Display for ServerReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", self.product, self.version)?;
+        write!(f, "{} {}", self.product, Escaped(&self.version))?;
         self.findings.iter().try_for_each(|finding| write!(f, "\n{finding}"))
     }
 }
 
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:9}{}", format!("{}:", self.severity), self.meaning)?;
+        write!(f, "{:9}{}", format!("{}:", self.severity), Escaped(&self.meaning))?;
         if !self.advice.is_empty() {
-            write!(f, "\n         {}", self.advice)?;
+            write!(f, "\n         {}", Escaped(&self.advice))?;
         }
         Ok(())
     }

@@ -61,7 +61,7 @@ impl Top {
     }
 
     #[track_caller]
-    fn wait_for(&self, words: &[&str]) {
+    pub fn wait_for(&self, words: &[&str]) {
         wait_until(&format!("{words:?} on the screen"), || self.shows(words));
     }
 

@@ -7,13 +7,7 @@ use diesel_named_lock::{
     nonblocking::operator::{holder, kill_holder},
 };
 
-use crate::{
-    exit_status,
-    failure::Failure,
-    free::describe_free_lock,
-    options::BreakOptions,
-    output::{one_line, print},
-};
+use crate::{exit_status, failure::Failure, free::describe_free_lock, options::BreakOptions, output::print_line};
 
 pub async fn break_lock(options: &BreakOptions) -> Result<u8, Failure> {
     if !options.yes && !io::stdin().is_terminal() {
@@ -37,17 +31,16 @@ pub async fn break_lock(options: &BreakOptions) -> Result<u8, Failure> {
     if !kill_holder(&mut conn, name, session.connection_id).await.map_err(Failure::unavailable)? {
         return nothing_done(&format!("connection {} no longer holds `{name}`", session.connection_id));
     }
-    print(format!("killed {}\n", one_line(&session.to_string())))?;
+    print_line(&format!("killed {session}"))?;
     Ok(exit_status::OK)
 }
 
 fn nothing_done(why: &str) -> Result<u8, Failure> {
-    print(format!("{}\n", one_line(why)))?;
+    print_line(why)?;
     Ok(exit_status::NEGATIVE_RESULT)
 }
 
 fn ask_confirmation(holder: &SessionInfo) -> Result<bool, Failure> {
-    let holder = one_line(&holder.to_string());
     let mut terminal = io::stderr();
     let mut response = String::new();
     write!(

@@ -8,7 +8,7 @@ use crate::{
     failure::Failure,
     json,
     options::DoctorOptions,
-    output::{one_line, print},
+    output::{monitoring_line, print},
 };
 
 pub async fn doctor(options: &DoctorOptions) -> Result<u8, Failure> {
@@ -16,10 +16,9 @@ pub async fn doctor(options: &DoctorOptions) -> Result<u8, Failure> {
         Ok(status) => Ok(status),
         Err(failure) => {
             // Print the error to standard output, because monitoring systems read a check's result from there.
-            let text = one_line(&failure.text);
             print(match options.json {
-                true => format!("{:#}\n", json!({ "status": "unknown", "error": text })),
-                false => format!("UNKNOWN: {text}\n"),
+                true => format!("{:#}\n", json!({ "status": "unknown", "error": failure.text })),
+                false => format!("UNKNOWN: {}\n", monitoring_line(&failure.text)),
             })?;
             Ok(exit_status::UNKNOWN)
         }
@@ -39,7 +38,8 @@ async fn examine(options: &DoctorOptions) -> Result<u8, Failure> {
         print(format!("{:#}\n", json::report(&report, word, list_error.as_deref())))?;
     } else {
         let list = list_error.map_or_else(String::new, |error| format!("info:    {error}\n"));
-        print(format!("{}: {report}\n{list}", word.to_uppercase()))?;
+        let text = format!("{}: {report}\n{list}", word.to_uppercase());
+        print(text.lines().map(|line| monitoring_line(line) + "\n").collect::<String>())?;
     }
     Ok(status)
 }

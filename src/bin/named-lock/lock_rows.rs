@@ -1,5 +1,5 @@
 //! Builds the table rows that `list` and `top` show: one row for each holder or waiter, with the most contended locks
-//! first.
+//! first. The cells are not escaped yet.
 //!
 //! A [`LockFamily`] groups the server locks that make up one set of permits or one shared lock.
 
@@ -9,8 +9,6 @@ use diesel_named_lock::{
     SessionInfo,
     operator::{FamilyHolder, FamilyKind, GroupedLocks, LockFamily, LockState},
 };
-
-use crate::output::{escape_control_chars, one_line};
 
 pub const HEADER: [&str; 7] = ["LOCK", "", "CONN", "USER", "HOST", "FOR", "STATEMENT"];
 
@@ -63,10 +61,9 @@ pub fn is_holder_row(row: &Row) -> bool {
 }
 
 fn plain_lock_rows(lock: &LockState) -> Vec<Row> {
-    let name = escape_control_chars(&lock.name);
     let holder_row = match &lock.holder {
-        Some(holder) => row(&name, "holds", holder, lock.held_for),
-        None => free_row(&name),
+        Some(holder) => row(&lock.name, "holds", holder, lock.held_for),
+        None => free_row(&lock.name),
     };
     std::iter::once(holder_row).chain(waiter_rows(&lock.waiters)).collect()
 }
@@ -83,7 +80,7 @@ fn family_rows(family: &LockFamily) -> Vec<Row> {
         family.first_in_line.iter().map(|first| family_holder_row(first, "first", first.numbers.len()));
     let mut rows: Vec<_> = holder_rows.chain(first_in_line_row).collect();
     if rows.is_empty() {
-        rows.push(free_row(&escape_control_chars(family.name.as_str())));
+        rows.push(free_row(family.name.as_str()));
     }
     rows.extend(waiter_rows(&family.waiters));
     rows
@@ -92,7 +89,7 @@ fn family_rows(family: &LockFamily) -> Vec<Row> {
 /// Returns the row of a session that holds part of a lock family. `other_locks` is the number of locks that the session
 /// holds in addition to `holder.lock`, and is shown as `+N`.
 fn family_holder_row(holder: &FamilyHolder, role: &str, other_locks: usize) -> Row {
-    let name = escape_control_chars(holder.lock.as_str());
+    let name = holder.lock.to_string();
     let name = if other_locks > 0 { format!("{name} +{other_locks}") } else { name };
     row(&name, role, &holder.session, holder.held_for)
 }
@@ -122,7 +119,8 @@ fn row(lock: &str, role: &str, session: &SessionInfo, held_for: Option<Duration>
 /// Returns the text of the column STATEMENT: the session's current statement, or "idle". If the session has been in
 /// that state for two seconds or longer, the text also shows the duration.
 fn activity(session: &SessionInfo) -> String {
-    let text = match session.statement.as_deref().map(one_line) {
+    let compact = |sql: &str| sql.split_whitespace().collect::<Vec<_>>().join(" ");
+    let text = match session.statement.as_deref().map(compact) {
         None => "idle".to_owned(),
         // Abbreviate the library's acquire statements, which are long and contain placeholders instead of lock names.
         // Omit the statement's age, because the library sends the statement repeatedly during one wait.

@@ -42,25 +42,24 @@ const HIDDEN_ARGUMENT_ERROR: &str = "an argument is invalid, and is not shown be
 fn main() -> ExitCode {
     let tool = match NamedLockTool::from_command_line() {
         Ok(tool) => tool,
-        Err(error) => return report_parse_error(&error).into(),
+        Err(error) => return report_parse_error(error).into(),
     };
     dispatch(&tool.action).unwrap_or_else(Failure::report).into()
 }
 
 /// Prints an error from parsing the command line, and returns the exit status. clap also reports `--help` and
 /// `--version` as errors. For those two options, the exit status is 0.
-fn report_parse_error(error: &clap::Error) -> u8 {
-    if error.use_stderr() && output::may_contain_password(&error.to_string()) {
-        output::print_stderr(HIDDEN_ARGUMENT_ERROR);
-    } else {
+fn report_parse_error(error: clap::Error) -> u8 {
+    if !error.use_stderr() {
         // Ignore a failed write, because nobody is left to read the message if the pipe is closed.
         let _ = error.print();
+        return exit_status::OK;
     }
-    match error.use_stderr() {
-        false => exit_status::OK,
-        true if is_monitoring_check() => exit_status::UNKNOWN,
-        true => exit_status::USAGE,
+    match output::may_contain_password(&error.to_string()) {
+        true => output::print_stderr(HIDDEN_ARGUMENT_ERROR),
+        false => output::print_usage_error(error),
     }
+    if is_monitoring_check() { exit_status::UNKNOWN } else { exit_status::USAGE }
 }
 
 /// Returns whether the command line is `doctor` or `jobs --success-within`. Both commands use the exit statuses of

@@ -12,7 +12,7 @@ use crate::{
     exit_status,
     failure::Failure,
     options::QuorumOptions,
-    output::{one_line, print},
+    output::{print, print_line},
     server::Address,
     table::table,
 };
@@ -42,7 +42,7 @@ pub async fn quorum(options: &QuorumOptions) -> Result<u8, Failure> {
             NodeLock::Free => "free".to_owned(),
             NodeLock::Unknown(why) => why.clone(),
         };
-        [node.name.clone(), node.address.display_name.clone(), one_line(&text)]
+        [node.name.clone(), node.address.display_name.clone(), text]
     });
     print(table(["NODE", "SERVER", "LOCK"], &rows.collect::<Vec<_>>()))?;
     report_majority(options, &states)
@@ -95,17 +95,17 @@ fn report_majority(options: &QuorumOptions, states: &[NodeLock]) -> Result<u8, F
     let free = states.iter().filter(|state| matches!(state, NodeLock::Free)).count();
     let name = &options.name;
     if held >= majority {
-        print(format!("`{name}` is held on {held} of {all} nodes, a majority\n"))?;
+        print_line(&format!("`{name}` is held on {held} of {all} nodes, a majority"))?;
         return Ok(exit_status::OK);
     }
     // The lock is free on so many nodes that it can't be held on a majority, even if we count every node that did not
     // respond.
     if all - free < majority {
-        print(match held {
-            0 if free >= majority => format!("`{name}` is free\n"),
-            0 => format!("`{name}` is free on {free} of {all} nodes, so no majority holds it\n"),
+        print_line(&match held {
+            0 if free >= majority => format!("`{name}` is free"),
+            0 => format!("`{name}` is free on {free} of {all} nodes, so no majority holds it"),
             _ => format!(
-                "`{name}` is held on {held} of {all} nodes, no majority; a section may wait until it is free there\n"
+                "`{name}` is held on {held} of {all} nodes, no majority; a section may wait until it is free there"
             ),
         })?;
         return Ok(exit_status::NEGATIVE_RESULT);

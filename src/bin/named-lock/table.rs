@@ -4,7 +4,8 @@ use unicode_width::UnicodeWidthStr;
 
 use crate::output::escape_control_chars;
 
-/// Formats a table in which each column is as wide as its widest cell. Lines have no trailing spaces.
+/// Formats a table in which each column is as wide as its widest cell. The cells are escaped, and lines have no
+/// trailing spaces.
 pub fn table<const N: usize>(header: [&str; N], rows: &[[String; N]]) -> String {
     let rows: Vec<[String; N]> = rows.iter().map(|row| row.each_ref().map(|cell| escape_control_chars(cell))).collect();
     let mut widths = header.map(str::len);

@@ -156,7 +156,12 @@ impl Account {
     fn quoted(&self) -> String {
         // Split at the last `@`, because a user name may contain an `@` but a host name may not.
         let (user, host) = self.account.rsplit_once('@').unwrap_or((&self.account, "%"));
-        let quoted = |text: &str| format!("'{}'", text.replace('\'', "''"));
+        // Between single quotes, the meaning of a backslash depends on the administrator's `sql_mode`. Between
+        // backticks it doesn't, but a shell would execute them in `mysql -e "…"`, so use backticks only if we must.
+        let quoted = |text: &str| match text.contains('\\') {
+            true => format!("`{}`", text.replace('`', "``")),
+            false => format!("'{}'", text.replace('\'', "''")),
+        };
         format!("{}@{}", quoted(user), quoted(host))
     }
 }

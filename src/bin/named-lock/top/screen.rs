@@ -7,7 +7,7 @@ use unicode_width::UnicodeWidthChar;
 use super::poller::PollResult;
 use crate::{
     lock_rows::{HEADER, is_holder_row, merge_exclusive_runs, rows, waiter_count},
-    output::one_line,
+    output::escape_control_chars,
 };
 
 /// The number of lines that don't scroll: the summary, the table header, and the status line at the bottom.
@@ -46,10 +46,10 @@ impl Screen {
                 let locks = listing.locks.len() + listing.families.len();
                 let waiting = listing.unassigned_waiters.len() + lock_waiters + family_waiters;
                 self.summary = format!("named locks: {locks}, waiting sessions: {waiting}");
-                self.rows = rows(&listing);
+                self.rows = rows(&listing).into_iter().map(|row| row.map(|cell| escape_control_chars(&cell))).collect();
                 self.error = None;
             }
-            Err(why) => self.error = Some(one_line(&why)),
+            Err(why) => self.error = Some(escape_control_chars(&why)),
         }
     }
 
