@@ -137,8 +137,8 @@ pub enum FenceError {
     #[error(transparent)]
     Database(Diesel),
 
-    /// The table `named_lock_fences` has the format of this crate's first version, in which tokens can be issued but
-    /// not checked. The token was not checked, so don't write.
+    /// The table `named_lock_fences` has its oldest format, in which tokens can be issued but not checked. The token
+    /// was not checked, so don't write.
     #[error(
         "fencing token of named lock `{name}` can't be checked: the table `named_lock_fences` has an old format: {source}; \
          run `diesel_named_lock::migration::MIGRATIONS` or the SQL of `named-lock init`, which keep all tokens",

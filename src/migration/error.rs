@@ -137,7 +137,9 @@ pub enum MigrationError {
         r#source: Box<dyn Error + Send + Sync>,
     },
 
-    /// Everything succeeded, but at the end the server did not confirm that this session still held the lock.
+    /// Everything succeeded, but at the end the server did not confirm that this session still held the lock. The
+    /// call's work needs no repair. If the call was a revert, don't repeat it, because that would revert another
+    /// migration.
     #[error("the migrations have finished ({}), but another process may have migrated meanwhile: {source}", listed(.done))]
     #[non_exhaustive]
     Lost {
