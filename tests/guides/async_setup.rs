@@ -1,6 +1,6 @@
 //! Tests the advice on setting up an async pool in `docs/async.md`.
 
-use std::{fs, time::Duration};
+use std::{fs, net::TcpListener, time::Duration};
 
 use diesel_async::{
     AsyncConnection, AsyncMysqlConnection,
@@ -74,4 +74,20 @@ async fn the_deadpool_recipe_reuses_a_young_connection_and_replaces_an_old_one_w
     // A ping would now hang forever.
     proxy.partition();
     assert_ne!(timeout(PATIENCE, session_of(&old)).await.unwrap(), dropped_by_firewall);
+}
+
+#[tokio::test]
+async fn a_checkout_from_the_deadpool_recipe_ends_although_the_server_does_not_respond() {
+    let proxy = Proxy::to(server());
+    let with_dead_connection = deadpool_pool::pool(&async_driver_url(proxy.url()), NEVER).unwrap();
+    drop(with_dead_connection.get().await.unwrap());
+    proxy.partition();
+    let frozen_server = TcpListener::bind("127.0.0.1:0").unwrap();
+    let connecting = deadpool_pool::pool(&format!("mysql://{}", frozen_server.local_addr().unwrap()), NEVER).unwrap();
+
+    // The clock now jumps to the next timeout whenever the checkout waits.
+    tokio::time::pause();
+    for pool in [with_dead_connection, connecting] {
+        assert!(timeout(Duration::from_secs(600), pool.get()).await.is_ok());
+    }
 }

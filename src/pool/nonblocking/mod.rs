@@ -72,6 +72,13 @@ use crate::{
 /// statements is still executing, the pool kills the session from the next connection that becomes available. See
 /// [Cancellation](crate::docs::nonblocking#cancellation).
 ///
+/// The pool replaces the connection of a cancelled waiter at once, unless it has already replaced 16 in the last 1.2
+/// seconds. It then waits for 1.2 seconds first, because the waiter's session can stay on the server for that long.
+///
+/// If a section times out or is cancelled while its pool is connecting, the handshake continues in the background,
+/// because a server blocks a host that leaves too many handshakes unfinished (error 1129). With deadpool, at most as
+/// many checkouts as the pool's size continue in this way, each for up to two minutes.
+///
 /// # What it does not promise
 ///
 /// The limits of the blocking `NamedLockPool` apply. In addition, **a section that is nested in another section for the
