@@ -75,9 +75,9 @@ where
     /// [`Silent`](super::NodeState::Silent), or as [`Failed`](super::NodeState::Failed) if the checkout from its pool
     /// has timed out. Later sections skip the node until it responds again, unless its pool was merely full.
     ///
-    /// This is also how long a section waits for the lock on a busy node while it holds other nodes. See the
-    /// [protocol](crate::docs::quorum#protocol). While the primary is down and no other node is writable, a section
-    /// that has waited long may also spend this time on reconnecting, which delays the clients behind it.
+    /// This is also how long a section waits for the lock on a busy node while it holds other nodes. While the
+    /// primary is down and no other node is writable, a section that has waited long may also spend this time on
+    /// reconnecting, which delays the clients behind it.
     ///
     /// Defaults to [`Quorum::DEFAULT_ANSWER_WITHIN`].
     pub fn answer_within(mut self, time: Duration) -> Self {

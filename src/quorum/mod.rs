@@ -174,8 +174,8 @@ type Turn = line::Turn<LockName, Infallible>;
 /// When a section ends, it releases the lock on each node. It returns `Ok` only if a majority of the nodes confirm that
 /// the lock was held until then. No clock is involved, because each lock belongs to a session and is not a lease.
 ///
-/// [The guide](crate::docs::quorum) illustrates the protocol. It also explains when a single server with fencing is the
-/// better choice, and how to replace a node.
+/// [The guide](crate::docs::quorum) explains when a single server with fencing is the better choice, and how to replace
+/// a node.
 ///
 /// Create one `Quorum` per process and clone it. All clones share a queue, in which the threads of this process wait
 /// for a lock without using any connections. For each lock, at most one of those threads contacts the nodes at a time.
@@ -255,6 +255,10 @@ type Turn = line::Turn<LockName, Infallible>;
 /// whatever the servers do. By then, the section has either begun or returned an error. Ending the section takes at
 /// most three times `answer_within`. The closure's own statements have no time limit. On a cluster, or while no node is
 /// writable, the search for a home can add twelve times `answer_within` to the wait.
+///
+/// A section sets the idle limit on each of its connections, and restores the old setting afterwards, which takes two
+/// round trips to each node. To save them, give each pool an [`IdleLimit`](crate::IdleLimit) as its
+/// `connection_customizer`, with a limit that is not longer than the lock's.
 ///
 /// # What `Ok` means
 ///
