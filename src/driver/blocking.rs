@@ -9,7 +9,7 @@ use std::{
 };
 
 use diesel::{
-    connection::TransactionManager,
+    connection::{TransactionDepthChange, TransactionManager},
     expression::QueryMetadata,
     mysql::Mysql,
     query_builder::Query,
@@ -151,6 +151,15 @@ impl<C: AnyConnection> Driver<C> for Blocking {
 
     fn set_no_transaction(conn: &mut C) {
         status::set_no_transaction(conn);
+    }
+
+    fn set_in_transaction(conn: &mut C) -> QueryResult<()> {
+        status::change_depth(conn, TransactionDepthChange::IncreaseDepth)
+    }
+
+    fn abort_count(conn: &mut C) -> u64 {
+        let deadlocks = status::deadlocks(conn);
+        deadlocks.certain + deadlocks.possible + u64::from(status::requires_rollback(conn))
     }
 
     fn mark_broken(conn: &mut C) {

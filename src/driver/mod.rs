@@ -180,6 +180,17 @@ pub(crate) trait Driver<C> {
     /// Makes Diesel believe that no transaction is open.
     fn set_no_transaction(conn: &mut C);
 
+    /// Makes Diesel believe that a transaction has begun.
+    fn set_in_transaction(_conn: &mut C) -> QueryResult<()> {
+        Ok(())
+    }
+
+    /// Returns a number that grows whenever an error may have rolled back the open transaction, or has left a
+    /// savepoint's writes in it.
+    fn abort_count(_conn: &mut C) -> u64 {
+        0
+    }
+
     /// Marks the connection as broken, so that a pool closes it at check-in. This method does no I/O, and no later
     /// statement can undo its effect.
     fn mark_broken(conn: &mut C);

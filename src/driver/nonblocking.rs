@@ -173,6 +173,14 @@ impl<C: AnyConnection, H: Handle<Conn = C>> Driver<H> for Nonblocking {
         status::set_no_transaction(handle.conn());
     }
 
+    fn set_in_transaction(handle: &mut H) -> QueryResult<()> {
+        status::set_in_transaction(handle.conn())
+    }
+
+    fn abort_count(handle: &mut H) -> u64 {
+        status::deadlocks(handle.conn()) + u64::from(status::requires_rollback(handle.conn()))
+    }
+
     fn mark_broken(handle: &mut H) {
         status::mark_broken(handle.conn());
     }

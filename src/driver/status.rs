@@ -45,6 +45,11 @@ pub(crate) fn deadlocks<C: AnyConnection>(conn: &mut C) -> Deadlocks {
         .unwrap_or_else(|| flagged_deadlock(C::TransactionManager::transaction_manager_status_mut(conn)))
 }
 
+/// Returns whether Diesel has flagged the open transaction, after a deadlock or a failure to roll back to a savepoint.
+pub(super) fn requires_rollback<C: AnyConnection>(conn: &mut C) -> bool {
+    flagged_deadlock(C::TransactionManager::transaction_manager_status_mut(conn)).certain > 0
+}
+
 fn flagged_deadlock(status: &mut TransactionManagerStatus) -> Deadlocks {
     let open = status.transaction_state().ok().and_then(|state| state.in_transaction.as_ref());
     Deadlocks { certain: open.is_some_and(|open| open.requires_rollback_maybe_up_to_top_level).into(), possible: 0 }

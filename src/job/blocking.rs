@@ -7,9 +7,10 @@ use std::{
 };
 
 use super::{
+    end::TransactionError,
     error::JobError,
     outcome::{JobOutcome, JobRun},
-    protocol::{Skip, UNRECORDED, panic_text},
+    protocol::{Skip, UNRECORDED},
     singleton::SingletonJob,
     start::Started,
 };
@@ -33,6 +34,9 @@ use crate::{
 impl SingletonJob {
     /// Runs `work` if the job is due and is not running elsewhere. The call does not wait for the lock, unless you set
     /// [`wait_for_lock`](Self::wait_for_lock).
+    ///
+    /// If the work consists of SQL, use [`run_transaction`](Self::run_transaction), which also keeps a retry from
+    /// repeating it.
     ///
     /// The start of the run is committed to the ledger before `work` is called, and its end is committed before the
     /// lock is released.
@@ -93,8 +97,6 @@ impl SingletonJob {
     /// Runs the job like [`run`](Self::run), and also passes `work` a [`JobRun`] that contains the run's attempt
     /// number, and its period or key if it has one.
     ///
-    /// [The guide](crate::docs::jobs#keys) has an example.
-    ///
     /// # Errors
     ///
     /// Returns the errors of [`run`](Self::run).
@@ -105,6 +107,71 @@ impl SingletonJob {
         F: FnOnce(&mut C, JobRun) -> Result<T, E>,
     {
         self.run_on(conn, work)
+    }
+
+    /// Runs the job like [`run`](Self::run), and commits the writes of `work` in one transaction with the record of its
+    /// success. After a crash or a lost connection at any moment, either both are stored or neither is. The work
+    /// therefore takes effect **exactly once** for each period, key or interval, however often the job is retried.
+    ///
+    /// If `work` returns an error or panics, its writes are rolled back and the failure is recorded. A transaction that
+    /// `work` begins becomes a savepoint. A job without a ledger has nothing to record, and runs `work` as
+    /// [`NamedLock::run_transaction`](crate::NamedLock::run_transaction) does.
+    ///
+    /// The guarantee covers what a rollback can undo. It does not cover other connections or systems, MyISAM tables, or
+    /// the writes before a statement that commits, such as `TRUNCATE` or `ALTER TABLE`. Some errors roll back the whole
+    /// transaction. If `work` ignores a deadlock, the run fails and stores nothing. But the crate can't recognise
+    /// MariaDB's error 1020, or a lock wait timeout under `innodb_rollback_on_timeout`, so `work` must return those.
+    ///
+    /// The call takes no more round trips than `run` with `conn.transaction` inside. While `work` runs, the session's
+    /// `autocommit` is off.
+    ///
+    /// ```no_run
+    /// # use std::time::Duration;
+    /// # use diesel::{prelude::*, sql_query};
+    /// # use diesel_named_lock::job::SingletonJob;
+    /// # fn tick(conn: &mut MysqlConnection) -> QueryResult<()> {
+    /// let job = SingletonJob::new("shop:interest")?.per_database().once_per(Duration::from_secs(24 * 3600));
+    /// let outcome = job.run_transaction(conn, |conn| sql_query("UPDATE loans SET debt = debt * 1.0001").execute(conn))?;
+    /// println!("{outcome}");
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of [`run`](Self::run), but [`JobError::CommitFailed`] instead of
+    /// [`NotRecorded`](JobError::NotRecorded). If the job has a ledger, it is safe to call it again after any error.
+    pub fn run_transaction<C, T, E, F>(&self, conn: &mut C, work: F) -> Result<JobOutcome<T>, E>
+    where
+        C: AnyConnection,
+        E: From<JobError> + Display,
+        F: FnOnce(&mut C) -> Result<T, E>,
+    {
+        self.run_transaction_with(conn, |conn, _| work(conn))
+    }
+
+    /// Runs the job like [`run_transaction`](Self::run_transaction), and also passes `work` a [`JobRun`] that contains
+    /// the run's attempt number, and its period or key if it has one.
+    ///
+    /// [The guide](crate::docs::jobs#keys) has an example.
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of [`run_transaction`](Self::run_transaction).
+    pub fn run_transaction_with<C, T, E, F>(&self, conn: &mut C, work: F) -> Result<JobOutcome<T>, E>
+    where
+        C: AnyConnection,
+        E: From<JobError> + Display,
+        F: FnOnce(&mut C, JobRun) -> Result<T, E>,
+    {
+        let job = Self { is_transactional: true, ..self.clone() };
+        job.run_with(conn, |conn, run| {
+            if job.shares_transaction::<Blocking, C>(conn) {
+                return work(conn, run);
+            }
+            let work = |conn: &mut C| work(conn, run).map_err(TransactionError::Work);
+            job.lock.transaction(conn, work).map_err(TransactionError::into_callers)
+        })
     }
 
     /// Runs the job like [`run`](Self::run), on a connection that is wrapped in one of your own types, such as a
@@ -251,11 +318,15 @@ impl SingletonJob {
             Ok(started) => started,
             Err(skip) => return skip.outcome(),
         };
+        let (conn, tracker) = active.conn_and_tracker();
+        ready(self.begin_work::<Blocking, _>(conn, tracker, &started))?;
         let run = || active.inside().run(|conn| work(conn, started.run.clone()));
-        match catch_unwind(AssertUnwindSafe(run)) {
-            Ok(section) => ready(self.finish_run::<Blocking, _, T, E>(active.conn(), &started, section)),
-            Err(panic) => {
-                ready(self.record_failure::<Blocking, _>(active.conn(), &started, panic_text(&*panic)));
+        let section = catch_unwind(AssertUnwindSafe(run));
+        let (conn, tracker) = active.conn_and_tracker();
+        match section {
+            Ok(section) => ready(self.finish_run::<Blocking, _, T, E>(conn, tracker, &started, section)),
+            Err(mut panic) => {
+                ready(self.record_panic::<Blocking, _>(conn, tracker, &started, &mut *panic, None));
                 resume_unwind(panic);
             }
         }

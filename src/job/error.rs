@@ -26,7 +26,7 @@ const CREATE_LEDGER: &str = "select the right database; if the table is missing,
 /// | Has the closure run? | Variants |
 /// |---|---|
 /// | **No** | [`InvalidInterval`](Self::InvalidInterval), [`InvalidRetryTime`](Self::InvalidRetryTime), [`InvalidKey`](Self::InvalidKey), [`NoLedger`](Self::NoLedger), [`Ledger`](Self::Ledger), [`InvalidOptions`](Self::InvalidOptions), [`OutdatedLedger`](Self::OutdatedLedger), [`OtherKeyRunning`](Self::OtherKeyRunning), [`GivenUp`](Self::GivenUp) |
-/// | **Yes**, but the run's result could not be recorded | [`NotRecorded`](Self::NotRecorded) |
+/// | **Yes**, but the run's result could not be recorded | [`NotRecorded`](Self::NotRecorded), [`CommitFailed`](Self::CommitFailed) |
 /// | It depends on the inner error | [`Lock`](Self::Lock) |
 ///
 /// You can use a job in a function that returns Diesel's error. Like a [`NamedLockError`], the `JobError` is then
@@ -134,6 +134,8 @@ pub enum JobError {
     /// ledger. If the write was lost, the ledger shows the run as abandoned, and by default the job is immediately due
     /// again. Call [`status`](super::SingletonJob::status) to find out whether the end was recorded.
     ///
+    /// [`run_transaction`](super::SingletonJob::run_transaction) avoids this error for work that consists of SQL.
+    ///
     /// With autocommit off, the closure's uncommitted writes may have been rolled back, because they are committed
     /// together with the end of the run.
     ///
@@ -161,6 +163,26 @@ pub enum JobError {
         job: LockName,
         /// Diesel's error. It is [`NotFound`](diesel::result::Error::NotFound) if the ledger row of this run has been
         /// deleted, or now belongs to another run.
+        r#source: Diesel,
+    },
+
+    /// The closure of [`run_transaction`](super::SingletonJob::run_transaction) has returned `Ok`, but its transaction
+    /// was rolled back, or the server did not confirm the commit. The closure's writes and the record of the success
+    /// are either both stored or both missing, so it is safe to call the job again. That call returns
+    /// [`NotDue`](super::JobOutcome::NotDue) if they are stored.
+    ///
+    /// For example, this error occurs if the connection breaks during the commit, if a cluster rejects the commit, or
+    /// if the closure has ignored a deadlock.
+    #[error(
+        "job `{job}` has run, but its commit failed or was not confirmed: {source}; call the job again, which repeats \
+         the work only if it was not stored",
+        job = .job.escaped()
+    )]
+    #[non_exhaustive]
+    CommitFailed {
+        /// The job.
+        job: LockName,
+        /// Diesel's error.
         r#source: Diesel,
     },
 
@@ -242,8 +264,8 @@ pub enum JobError {
 }
 
 impl JobError {
-    /// Returns whether the closure has run, or may have run. This is true for [`NotRecorded`](Self::NotRecorded). For
-    /// [`Lock`](Self::Lock), it is the result of [`NamedLockError::work_ran`].
+    /// Returns whether the closure has run, or may have run. This is true for [`NotRecorded`](Self::NotRecorded) and
+    /// [`CommitFailed`](Self::CommitFailed). For [`Lock`](Self::Lock), it is the result of [`NamedLockError::work_ran`].
     ///
     /// The result describes the call that created the error. If your closure passes on the error of a nested job or
     /// section, `work_ran` refers to the nested closure, and may be false even though your closure has run.
@@ -257,7 +279,7 @@ impl JobError {
     pub fn work_ran(&self) -> bool {
         match self {
             Self::Lock(error) => error.work_ran(),
-            _ => matches!(self, Self::NotRecorded { .. }),
+            _ => matches!(self, Self::NotRecorded { .. } | Self::CommitFailed { .. }),
         }
     }
 

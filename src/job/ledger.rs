@@ -18,8 +18,6 @@ use crate::driver::{
     transaction::{commit, commit_with_retry, roll_back},
 };
 
-/// The maximum length of an error message in the ledger, in characters.
-const ERROR_CHARS: usize = 1000;
 /// The maximum length of a host name in the ledger, in characters.
 const HOST_CHARS: usize = 255;
 
@@ -85,9 +83,10 @@ pub(super) async fn update<D: Driver<C>, C>(conn: &mut C, update: &Fragment) -> 
     commit_with_retry::<D, C>(conn).await
 }
 
-/// Records that this session's run succeeded. The record is committed atomically with any changes that raw SQL in the
+/// Records that this session's run succeeded. The record is committed atomically with any changes that the
 /// closure left uncommitted. Returns `NotFound` if the last run in the ledger does not belong to this session.
-pub(super) async fn commit_success<D: Driver<C>, C>(conn: &mut C, rows: Rows<'_>, end: &Fragment) -> QueryResult<()> {
+pub(super) async fn commit_success<D: Driver<C>, C>(conn: &mut C, rows: Rows<'_>) -> QueryResult<()> {
+    let end = &sql::end(rows, None);
     // Don't retry if the server rolled back the transaction. The retry would record a success although the closure's
     // writes are gone.
     let written = retry!(D, conn, RetryOn::UnreadableError, write_end::<D, C>(conn, rows, end).await);
@@ -103,15 +102,22 @@ pub(super) async fn commit_success<D: Driver<C>, C>(conn: &mut C, rows: Rows<'_>
     if commit_with_retry::<D, C>(conn).await.is_err() {
         return Err(first);
     }
-    let has_ended = |rows: Vec<Row>| rows.iter().any(|row| row.is_from_this_session() && row.has_ended());
-    if read::<D, C>(conn, &sql::read(rows)).await.is_ok_and(has_ended) { Ok(()) } else { Err(first) }
+    if has_own_run_ended::<D, C>(conn, rows).await == Some(true) { Ok(()) } else { Err(first) }
+}
+
+/// Returns whether the ledger shows an end for this session's run. Returns `None` if the ledger can't be read, or if
+/// its last run does not belong to this session.
+pub(super) async fn has_own_run_ended<D: Driver<C>, C>(conn: &mut C, rows: Rows<'_>) -> Option<bool> {
+    let rows = read::<D, C>(conn, &sql::read(rows)).await.ok()?;
+    rows.iter().filter(|row| row.is_from_this_session()).map(Row::has_ended).max()
 }
 
 /// Rolls back any changes that raw SQL in the closure left uncommitted, and records that this session's run failed.
 ///
 /// Returns `NotFound` if the last run in the ledger does not belong to this session. Nothing is rolled back in that
 /// case, because the closure may have replaced the connection with one that has a different session.
-pub(super) async fn commit_failure<D: Driver<C>, C>(conn: &mut C, rows: Rows<'_>, end: &Fragment) -> QueryResult<()> {
+pub(super) async fn commit_failure<D: Driver<C>, C>(conn: &mut C, rows: Rows<'_>, error: &str) -> QueryResult<()> {
+    let end = &sql::end(rows, Some(error));
     if !read::<D, C>(conn, &sql::read(rows)).await.map_err(|failed| failed.error)?.iter().any(Row::is_from_this_session)
     {
         return Err(Error::NotFound);
@@ -148,13 +154,7 @@ pub(super) fn host() -> String {
     shortened(&gethostname::gethostname().to_string_lossy(), HOST_CHARS).to_owned()
 }
 
-/// Returns the error message to store in the ledger, truncated to fit its column. An empty message is replaced, because
-/// MariaDB may store an empty string as NULL, and NULL means that the run succeeded.
-pub(super) fn storable_error(error: &str) -> &str {
-    if error.is_empty() { "an error without a message" } else { shortened(error, ERROR_CHARS) }
-}
-
 /// Returns at most `chars` characters of `text`.
-fn shortened(text: &str, chars: usize) -> &str {
+pub(super) fn shortened(text: &str, chars: usize) -> &str {
     text.char_indices().nth(chars).map_or(text, |(end, _)| &text[..end])
 }

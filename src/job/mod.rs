@@ -27,8 +27,8 @@
 //    certainly not due.
 // 2. With the lock held, `start` reads the ledger again, decides whether the job is due, and commits the start of the
 //    run.
-// 3. The closure runs.
-// 4. `protocol` commits the end of the run, and then the lock is released.
+// 3. The closure runs. `run_transaction` first begins a transaction (see `section::shared_transaction`).
+// 4. `end` commits the end of the run, together with that transaction, and then the lock is released.
 //
 // # The other modules
 //
@@ -41,7 +41,9 @@
 mod blocking;
 mod check;
 mod due;
+mod end;
 mod error;
+mod error_text;
 mod flags;
 mod ledger;
 mod maintenance;

@@ -4,7 +4,8 @@ use std::{fmt::Display, panic::resume_unwind, pin::pin, time::Duration};
 
 use super::{
     JobError, JobOutcome, JobRun,
-    protocol::{Skip, UNRECORDED, panic_text},
+    end::TransactionError,
+    protocol::{Skip, UNRECORDED},
     start::Started,
 };
 use crate::{
@@ -16,6 +17,7 @@ use crate::{
             cancel::{AsyncAccess, disarm_poison, poison_on_drop},
             keep_alive::keep_alive_while,
             section::{self, ActiveSection},
+            transaction::transaction,
             work::{AsyncWork, catch_panic},
         },
         watch::Watch,
@@ -234,6 +236,64 @@ impl SingletonJob {
         run_on(self.0.clone(), conn, work)
     }
 
+    /// Runs the job like [`run`](Self::run), and commits the writes of `work` in one transaction with the record of its
+    /// success, so that they take effect exactly once. See the blocking
+    /// [`SingletonJob::run_transaction`](crate::job::SingletonJob::run_transaction) for details.
+    ///
+    /// If the future is dropped, the session is [closed](crate::nonblocking#cancellation). The writes and the record
+    /// are then either both stored or both rolled back.
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as the blocking version.
+    pub fn run_transaction<'a, 'c, C, T, E, F>(
+        &self,
+        conn: &'c mut C,
+        work: F,
+    ) -> impl Future<Output = Result<JobOutcome<T>, E>> + Send + use<'a, 'c, C, T, E, F>
+    where
+        C: AnyConnection,
+        T: Send + 'a,
+        E: From<JobError> + Display + Send + 'a,
+        for<'r> F:
+            AsyncFnOnce(&'r mut C) -> Result<T, E> + AsyncWork<&'r mut C, Result<T, E>, Future: Send> + Send + 'a,
+        'a: 'c,
+    {
+        self.run_transaction_with(conn, async move |conn, _| work(conn).await)
+    }
+
+    /// Runs the job like [`run_transaction`](Self::run_transaction), and also passes `work` a [`JobRun`]. Write the
+    /// closure as `async |conn, run| …`.
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of [`run_transaction`](Self::run_transaction).
+    pub fn run_transaction_with<'a, 'c, C, T, E, F>(
+        &self,
+        conn: &'c mut C,
+        work: F,
+    ) -> impl Future<Output = Result<JobOutcome<T>, E>> + Send + use<'a, 'c, C, T, E, F>
+    where
+        C: AnyConnection,
+        T: Send + 'a,
+        E: From<JobError> + Display + Send + 'a,
+        for<'r> F: AsyncFnOnce(&'r mut C, JobRun) -> Result<T, E>
+            + AsyncJobWork<&'r mut C, Result<T, E>, Future: Send>
+            + Send
+            + 'a,
+        'a: 'c,
+    {
+        let job = job::SingletonJob { is_transactional: true, ..self.0.clone() };
+        Self(job.clone()).run_with(conn, async move |conn, run| {
+            if job.shares_transaction::<Nonblocking, C>(conn) {
+                return work(conn, run).await;
+            }
+            transaction(conn, job.name(), async move |conn| work(conn, run).await.map_err(TransactionError::Work))
+                .await
+                .map_err(TransactionError::into_callers)
+        })
+    }
+
     /// Runs the job on a connection that is wrapped in one of your own types. See the blocking
     /// [`SingletonJob::run_within`](crate::job::SingletonJob::run_within) for details.
     ///
@@ -450,16 +510,19 @@ where
         Ok(started) => started,
         Err(skip) => return skip.outcome(),
     };
+    let (conn, tracker) = active.conn_and_tracker();
+    job.begin_work::<Nonblocking, _>(conn, tracker, &started).await?;
     let mut inner = active.inside();
     let worked = catch_panic(async { work(inner.outer(), started.run.clone()).await }).await;
     let Section { value, waited, held, error } = inner.finish(worked).await.section;
+    let (conn, tracker) = active.conn_and_tracker();
     match value {
         Ok(value) => {
-            job.finish_run::<Nonblocking, _, T, E>(active.conn(), &started, Section { value, waited, held, error })
+            job.finish_run::<Nonblocking, _, T, E>(conn, tracker, &started, Section { value, waited, held, error })
                 .await
         }
-        Err(panic) => {
-            job.record_failure::<Nonblocking, _>(active.conn(), &started, panic_text(&*panic)).await;
+        Err(mut panic) => {
+            job.record_panic::<Nonblocking, _>(conn, tracker, &started, &mut *panic, error.as_ref()).await;
             resume_unwind(panic)
         }
     }

@@ -6,19 +6,14 @@
 //! start is recorded. Whoever holds the job's lock can therefore find every run in progress, so machines with and
 //! without `lock_per_key` never run the same key at once.
 
-use std::{
-    any::Any,
-    fmt::{Display, Write},
-    panic::{AssertUnwindSafe, catch_unwind},
-    time::{Duration, Instant, SystemTime},
-};
+use std::time::{Duration, Instant, SystemTime};
 
-use diesel::result::{Error, QueryResult};
+use diesel::result::Error;
 use log::warn;
 
 use super::{
     due::Verdict,
-    error::{JobError, given_up},
+    error::JobError,
     ledger,
     outcome::{JobOutcome, JobRun, JobState},
     period::PERIOD_KEY,
@@ -26,7 +21,6 @@ use super::{
     singleton::SingletonJob,
     snapshot::Snapshot,
     sql::{self, Rows},
-    start::Started,
 };
 use crate::{
     driver::{
@@ -40,7 +34,6 @@ use crate::{
     section::{
         acquire::Request,
         log_line::TARGET,
-        outcome::Section,
         queries::{describe_session, longest_idle_time},
         refusal::check_without_lock,
     },
@@ -79,6 +72,12 @@ impl SingletonJob {
     /// Returns whether the job records its runs in the ledger. A job without a ledger is always due.
     pub(super) fn has_ledger(&self) -> bool {
         self.policy.interval.is_some() || self.policy.period.is_some() || self.key.is_some()
+    }
+
+    /// Returns whether `run_transaction` commits the closure's writes together with a record in the ledger. Otherwise
+    /// the closure gets an ordinary transaction, or a savepoint inside Diesel's test transaction.
+    pub(super) fn shares_transaction<D: Driver<C>, C>(&self, conn: &mut C) -> bool {
+        self.is_transactional && self.has_ledger() && !D::is_in_test_transaction(conn)
     }
 
     /// Returns whether the job row can affect when this job is due. For a key without an interval, only the key's row
@@ -268,99 +267,6 @@ impl SingletonJob {
         Ok((Watch::new(start, limit, format!("job `{}`", self.name().escaped())), MAX_PING_INTERVAL.min(limit / 3)))
     }
 
-    /// Records the closure's success or failure in the ledger, and returns the outcome of the run.
-    ///
-    /// `section` is the result of the nested section in which the closure ran. That section has already rolled back any
-    /// Diesel transaction that the closure left open, and has an error if the lock was lost.
-    pub(super) async fn finish_run<D, C, T, E>(
-        &self,
-        conn: &mut C,
-        started: &Started,
-        section: Section<Result<T, E>>,
-    ) -> Result<JobOutcome<T>, E>
-    where
-        D: Driver<C>,
-        E: From<JobError> + Display,
-    {
-        match self.closure_result(section) {
-            Ok(value) => match self.record_end::<D, C>(conn, started, None).await {
-                Ok(()) => Ok(JobOutcome::Ran(value)),
-                Err(source) => Err(JobError::NotRecorded { job: self.name().clone(), source }.into()),
-            },
-            Err(error) => {
-                self.record_failure::<D, C>(conn, started, error_text(&error)).await;
-                Err(error)
-            }
-        }
-    }
-
-    /// Records in the ledger that the run failed. If the write fails, its error is only logged, because the caller is
-    /// about to return the run's own error or resume its panic.
-    pub(super) async fn record_failure<D: Driver<C>, C>(&self, conn: &mut C, started: &Started, text: String) {
-        let recorded = self.record_end::<D, C>(conn, started, Some(ledger::storable_error(&text))).await;
-        if let Err(error) = &recorded {
-            warn!(target: TARGET, "job `{}`: could not record the run's result: {error}", self.name().escaped());
-        }
-        let JobRun { key, attempt, .. } = &started.run;
-        if self.policy.is_last_attempt(*attempt) || recorded.is_ok() && self.policy.is_last_if_failed(*attempt) {
-            warn!(target: TARGET, "job `{}`: {}", self.name().escaped(), given_up(key, *attempt));
-        }
-    }
-
-    async fn record_end<D: Driver<C>, C>(
-        &self,
-        conn: &mut C,
-        started: &Started,
-        error: Option<&str>,
-    ) -> QueryResult<()> {
-        // With `lock_per_key`, other keys update the job row concurrently. A conflict on that row could make the server
-        // roll back the closure's transaction, so the job row is updated separately below.
-        let rows = Rows { with_job_row: started.is_in_job_row && !self.has_key_lock, ..self.rows() };
-        let end = sql::end(rows, error);
-        match error {
-            None => ledger::commit_success::<D, C>(conn, rows, &end).await?,
-            Some(_) => ledger::commit_failure::<D, C>(conn, rows, &end).await?,
-        }
-        if let Some(lock) = self.key_lock().filter(|_| started.is_in_job_row)
-            && let Err(failed) = ledger::update::<D, C>(conn, &sql::end_in_job_row(rows.job, &lock, error)).await
-        {
-            warn!(target: TARGET, "job `{}`: could not copy the key's result to the job's status: {}", self.name().escaped(), failed.error);
-        }
-        Ok(())
-    }
-
-    /// Returns the outcome for the caller, after the lock has been released or found to be lost.
-    pub(super) fn final_outcome<T, E: From<JobError>>(
-        &self,
-        section: Section<Result<JobOutcome<T>, E>>,
-    ) -> Result<JobOutcome<T>, E> {
-        // A job with a ledger has already checked its lock when the closure ended. A loss after that point can't have
-        // affected the closure, so it is ignored.
-        if self.has_ledger() { section.value } else { self.closure_result(section) }
-    }
-
-    /// Returns the closure's result. But if the closure succeeded and the section has an error, such as `Lost`, returns
-    /// the section's error. If the idle limit may have caused the loss of the lock, the limit is added to the `Lost`
-    /// error.
-    fn closure_result<T, E: From<JobError>>(&self, section: Section<Result<T, E>>) -> Result<T, E> {
-        let Some(mut error) = section.error else { return section.value };
-        // The server measures idle time from the last statement, which may have been sent before the closure started.
-        // The session can therefore time out although the closure ran for less than the limit, so compare with half of
-        // the limit.
-        if let NamedLockError::Lost { idle_limit, source: Some(_), .. } = &mut error
-            && !self.is_kept_alive
-            && self.lock.idle_limit.is_some_and(|limit| section.held >= limit / 2)
-        {
-            *idle_limit = self.lock.idle_limit;
-            // The caller gets the closure's own error, which only shows that the connection is gone. Log the loss, so
-            // that the idle limit is reported as a possible cause.
-            if section.value.is_err() {
-                warn!(target: TARGET, "job `{}`: {error}", self.name().escaped());
-            }
-        }
-        section.value.and_then(|_| Err(JobError::from(error).into()))
-    }
-
     pub(super) fn read_error<D: Driver<C>, C>(&self, conn: &mut C, failed: Failed) -> JobError {
         if is_abort::<D, C>(conn, &failed.error) {
             // `Ledger` would count as transient, but repeating only the read would commit half of the transaction.
@@ -388,25 +294,4 @@ impl SingletonJob {
     pub(super) fn connection_error(&self, error: Error) -> JobError {
         self.ledger_error(Failed { number: None, error })
     }
-}
-
-/// Formats the closure's error for the ledger. Uses the alternate form (`{:#}`), in which `anyhow` and similar crates
-/// include the causes.
-///
-/// The run must be recorded as failed even if the error's `Display` implementation fails or panics, so both cases
-/// produce a placeholder text.
-fn error_text(error: &impl Display) -> String {
-    let mut text = String::new();
-    match catch_unwind(AssertUnwindSafe(|| write!(text, "{error:#}"))) {
-        Ok(Ok(())) => {}
-        Ok(Err(_)) => text.push_str(" (its text could not be formatted)"),
-        Err(panic) => text.push_str(&format!(" (its text {})", panic_text(&*panic))),
-    }
-    text
-}
-
-pub(super) fn panic_text(panic: &(dyn Any + Send)) -> String {
-    let text = panic.downcast_ref::<&str>().copied();
-    let text = text.or_else(|| panic.downcast_ref().map(String::as_str));
-    format!("panicked: {}", text.unwrap_or("with a payload that is not a string"))
 }

@@ -127,6 +127,8 @@ pub struct SingletonJob {
     /// Whether the session is pinged during the run. It is set only in the copy of the job that `run_kept_alive`
     /// makes.
     pub(super) is_kept_alive: bool,
+    /// Whether the closure runs in a transaction. It is set only in the copy of the job that `run_transaction` makes.
+    pub(super) is_transactional: bool,
 }
 
 impl SingletonJob {
@@ -172,6 +174,7 @@ impl SingletonJob {
             second_lock: None,
             database: None,
             is_kept_alive: false,
+            is_transactional: false,
         })
     }
 

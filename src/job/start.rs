@@ -15,7 +15,10 @@ use super::{
     snapshot::Snapshot,
     sql::{self, Rows, Start, Values},
 };
-use crate::{driver::Driver, section::outcome::Section};
+use crate::{
+    driver::Driver,
+    section::{outcome::Section, tracker::LockTracker},
+};
 
 /// The longest pause between two queries while a call waits for its period to begin. It is well below the shortest idle
 /// limit, so the server does not close the waiting session.
@@ -62,6 +65,23 @@ impl SingletonJob {
     pub(super) fn start_result(&self, section: Section<Result<Started, Skip>>) -> Result<Started, Skip> {
         let started = section.value?;
         section.error.map_or(Ok(started), |error| Err(self.connection_error(error.into()).into()))
+    }
+
+    /// Begins the transaction of `run_transaction`, after the start has been committed.
+    pub(super) async fn begin_work<D: Driver<C>, C>(
+        &self,
+        conn: &mut C,
+        tracker: &mut LockTracker,
+        started: &Started,
+    ) -> Result<(), JobError> {
+        if !self.shares_transaction::<D, C>(conn) {
+            return Ok(());
+        }
+        let Err(source) = tracker.begin_transaction::<D, C>(conn).await else { return Ok(()) };
+        tracker.roll_back_transaction::<D, C>(conn, None).await;
+        let error = self.connection_error(source);
+        self.record_failure::<D, C>(conn, started, error.to_string()).await;
+        Err(error)
     }
 
     /// Waits until the period that is due has begun, in case the call came slightly early. Returns the job's rows and

@@ -30,6 +30,7 @@
 //! `acquire` and `release` contain the main path. They use `waiting` to wait for one lock, `several` for batches of
 //! locks, `slots` for permits and shared locks, and `reentry` and `abort` for a re-entrant section inside a
 //! transaction. `refusal` checks the session's state, with the help of `raw_transaction` and `transport`.
+//! `shared_transaction` begins and ends the transaction of a job.
 //!
 //! The helpers in `queries`, `kill`, `idle_limit` and `clean` need no tracker, and other modules use them as well.
 
@@ -47,6 +48,8 @@ mod reentry;
 pub(crate) mod refusal;
 mod release;
 mod several;
+#[cfg(feature = "job")]
+mod shared_transaction;
 mod slots;
 #[cfg(test)]
 mod tests;

@@ -66,6 +66,9 @@ pub(crate) struct LockTracker {
     pub(super) found_raw_transaction: bool,
     /// Whether the release asks for a raw transaction and rolls it back, even in a session that is not checked.
     pub(super) rolls_back_raw: bool,
+    /// The transaction that a job has begun for its closure, until the job ends it.
+    #[cfg(feature = "job")]
+    pub(super) transaction: Option<super::shared_transaction::SharedTransaction>,
     /// The server's abort of the outer transaction, if a statement of the release or of the clean-up has received it.
     /// The methods in `abort` report it. Diesel's error is not `UnwindSafe`, and without the wrapper, the public
     /// guards would not be either.
@@ -93,6 +96,8 @@ impl LockTracker {
             is_transaction_resolved: false,
             found_raw_transaction: false,
             rolls_back_raw: false,
+            #[cfg(feature = "job")]
+            transaction: None,
             abort: AssertUnwindSafe(None),
             needs_writable: false,
         }
@@ -103,11 +108,12 @@ impl LockTracker {
     pub(crate) fn inside(&self) -> Self {
         let held = self.names.as_slice().len();
         // Without autocommit, a job commits the closure's writes together with its record.
-        let checked_start = self.checked_start.filter(|start| start.autocommit);
+        let checked_start = self.checked_start.filter(|start| start.autocommit && !self.has_transaction());
         Self {
             session: self.session,
             held,
             borrowed: (0..held).collect(),
+            outer_depth: self.has_transaction().into(),
             checked_start,
             ..Self::new(self.names.clone())
         }

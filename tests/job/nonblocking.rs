@@ -347,7 +347,7 @@ struct Counter {
 }
 
 /// Returns how many statements this session has executed or prepared, according to the server's counters.
-async fn round_trips(conn: &mut AsyncDbConnection) -> u64 {
+pub async fn round_trips(conn: &mut AsyncDbConnection) -> u64 {
     let query = sql_query("SHOW SESSION STATUS WHERE Variable_name IN ('Questions', 'Com_stmt_prepare')");
     let rows: Vec<Counter> = query.load(conn).await.unwrap();
     rows.iter().map(|row| row.value.parse::<u64>().unwrap()).sum()

@@ -3,7 +3,7 @@
 use std::mem;
 
 use diesel::{
-    connection::{Instrumentation, TransactionManagerStatus},
+    connection::{Instrumentation, TransactionDepthChange, TransactionManagerStatus},
     result::{Error, QueryResult},
 };
 use diesel_async::TransactionManager;
@@ -48,6 +48,16 @@ fn depth_with_test<C: AnyConnection>(conn: &mut C) -> QueryResult<u32> {
 /// The async version of [`super::deadlocks`]. diesel-async recognises the deadlock of a batch, so one count is enough.
 pub(crate) fn deadlocks<C: AnyConnection>(conn: &mut C) -> u64 {
     hook::deadlocks(conn.instrumentation()).unwrap_or_else(|| super::flagged_deadlock(status(conn))).certain
+}
+
+/// The async version of [`super::requires_rollback`].
+pub(crate) fn requires_rollback<C: AnyConnection>(conn: &mut C) -> bool {
+    super::flagged_deadlock(status(conn)).certain > 0
+}
+
+/// Makes Diesel believe that a transaction has begun.
+pub(crate) fn set_in_transaction<C: AnyConnection>(conn: &mut C) -> QueryResult<()> {
+    status(conn).transaction_state()?.change_transaction_depth(TransactionDepthChange::IncreaseDepth)
 }
 
 /// Makes Diesel believe that no transaction is open.

@@ -185,6 +185,12 @@ impl<P: BlockingAccess> ActiveSection<P> {
         self.guarded.0.connection()
     }
 
+    #[cfg(feature = "job")]
+    pub(crate) fn conn_and_tracker(&mut self) -> (&mut P::Target, &mut LockTracker) {
+        let (conn, tracker) = &mut *self.guarded;
+        (conn.connection(), tracker)
+    }
+
     pub(crate) fn outer(&mut self) -> &mut P::Outer {
         self.guarded.0.outer()
     }

@@ -138,6 +138,12 @@ impl<P: AsyncAccess> ActiveSection<P> {
         self.armed.parts().0.conn.connection()
     }
 
+    #[cfg(feature = "job")]
+    pub(crate) fn conn_and_tracker(&mut self) -> (&mut P::Target, &mut LockTracker) {
+        let (conn, tracker) = self.armed.parts();
+        (conn.conn.connection(), tracker)
+    }
+
     pub(crate) fn outer(&mut self) -> &mut P::Outer {
         self.armed.parts().0.conn.outer()
     }

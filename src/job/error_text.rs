@@ -1,0 +1,39 @@
+//! Turns the error or panic of a closure into the text that the ledger stores.
+
+use std::{
+    any::Any,
+    fmt::{Display, Write},
+    panic::{AssertUnwindSafe, catch_unwind},
+};
+
+use super::ledger::shortened;
+
+/// The maximum length of an error message in the ledger, in characters.
+const ERROR_CHARS: usize = 1000;
+
+/// Formats the closure's error for the ledger. Uses the alternate form (`{:#}`), in which `anyhow` and similar crates
+/// include the causes.
+///
+/// The run must be recorded as failed even if the error's `Display` implementation fails or panics, so both cases
+/// produce a placeholder text.
+pub(super) fn error_text(error: &impl Display) -> String {
+    let mut text = String::new();
+    match catch_unwind(AssertUnwindSafe(|| write!(text, "{error:#}"))) {
+        Ok(Ok(())) => {}
+        Ok(Err(_)) => text.push_str(" (its text could not be formatted)"),
+        Err(panic) => text.push_str(&format!(" (its text {})", panic_text(&*panic))),
+    }
+    text
+}
+
+pub(super) fn panic_text(panic: &(dyn Any + Send)) -> String {
+    let text = panic.downcast_ref::<&str>().copied();
+    let text = text.or_else(|| panic.downcast_ref().map(String::as_str));
+    format!("panicked: {}", text.unwrap_or("with a payload that is not a string"))
+}
+
+/// Returns the error message to store in the ledger, truncated to fit its column. An empty message is replaced, because
+/// MariaDB may store an empty string as NULL, and NULL means that the run succeeded.
+pub(super) fn storable_error(error: &str) -> String {
+    if error.is_empty() { "an error without a message" } else { shortened(error, ERROR_CHARS) }.to_owned()
+}
