@@ -257,8 +257,8 @@ type Turn = line::Turn<LockName, Infallible>;
 /// writable, the search for a home can add twelve times `answer_within` to the wait.
 ///
 /// A section sets the idle limit on each of its connections, and restores the old setting afterwards, which takes two
-/// round trips to each node. To save them, give each pool an [`IdleLimit`](crate::IdleLimit) as its
-/// `connection_customizer`, with a limit that is not longer than the lock's.
+/// round trips to each node. To save them, give each pool an [`IdleLimit`] as its `connection_customizer`, with a
+/// limit that is not longer than the lock's.
 ///
 /// # What `Ok` means
 ///
