@@ -54,8 +54,8 @@ pub mod job {
     //! module [`crate::job`], which explains how jobs work.
 
     pub use crate::job::{
-        JobError, JobOutcome, JobRun, JobState, JobStatus, LedgerEntry, LedgerError,
-        monitor::nonblocking::{read_ledger, server_time},
+        Alarm, JobError, JobOutcome, JobRun, JobState, JobStatus, LedgerCursor, LedgerEntry, LedgerError,
+        monitor::nonblocking::{read_ledger, read_ledger_page, server_time},
         nonblocking::{AsyncJobWork, SingletonJob},
     };
 }

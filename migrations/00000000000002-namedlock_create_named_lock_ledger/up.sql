@@ -3,6 +3,9 @@
 -- All times are UTC, by the server's clock. Names are kept as bytes, because names that differ are different locks, even if they
 -- differ only in letter case (on MariaDB), accents or trailing blanks. To read them in a client that shows bytes as hexadecimal:
 -- SELECT CONVERT(job USING utf8mb4), CONVERT(job_key USING utf8mb4), …
+--
+-- The index lets a monitor find failed and unfinished runs without reading those that succeeded. If it began with `job`, the server could
+-- also use it to record a run, and would then lock index entries of other jobs.
 CREATE TABLE IF NOT EXISTS named_lock_ledger (
     job VARBINARY(192) NOT NULL COMMENT 'UTF-8: the name of the job and of its lock',
     job_key VARBINARY(255) NOT NULL COMMENT 'UTF-8: the key of the run; empty in the row for the last run of the job with any key',
@@ -21,5 +24,6 @@ CREATE TABLE IF NOT EXISTS named_lock_ledger (
     key_lock VARBINARY(192) NULL COMMENT 'the lock of a run that has not ended, unless that is the lock of the job',
     waived_run BIGINT UNSIGNED NULL COMMENT 'equal to runs if the job was made due',
     PRIMARY KEY (job, job_key),
+    INDEX unsuccessful_runs (error(1), job, ended_at),
     CONSTRAINT named_lock_key_is_running_elsewhere CHECK (key_lock IS NULL OR LENGTH(job_key) = 0 OR tracked_run = runs)
 ) ENGINE = InnoDB COMMENT = 'diesel-named-lock, with tracked_run';

@@ -57,6 +57,13 @@ pub(super) struct Row {
     pub(super) unflagged_key_runs: Option<u64>,
 }
 
+/// The primary key of a row.
+#[derive(Debug, Clone)]
+pub(super) struct RowId {
+    pub(super) job: Vec<u8>,
+    pub(super) key: Vec<u8>,
+}
+
 /// The columns that the ledger's upgrade adds. All fields are `None` if the table is not upgraded.
 #[derive(Debug, Queryable)]
 pub(super) struct Tracked {
@@ -79,6 +86,10 @@ pub(super) struct Reader {
 }
 
 impl Row {
+    pub(super) fn id(&self) -> RowId {
+        RowId { job: self.job.clone(), key: self.key.clone() }
+    }
+
     pub(super) fn job(&self) -> String {
         text(&self.job)
     }

@@ -1,16 +1,10 @@
-//! Reads the last run of one job or of all jobs, and determines whether each run is still in progress.
-
-use std::collections::HashMap;
+//! Reads the last run of a job, and determines whether that run is still in progress.
 
 use super::{
-    due::Policy,
-    error::{JobError, LedgerError},
-    ledger,
-    outcome::{JobState, JobStatus, LedgerEntry},
+    error::JobError,
+    outcome::{JobState, JobStatus},
     row::Row,
     singleton::SingletonJob,
-    snapshot::Snapshot,
-    sql,
 };
 use crate::{
     driver::{Driver, retry::Failed},
@@ -52,48 +46,10 @@ impl SingletonJob {
 
     /// Returns the status of the run in `row`. A run without flags does not show whether it was the last allowed
     /// attempt, so `given_up` is also set if this job's own options allow no retry.
-    fn status_of(&self, row: &Row, holds_lock: bool) -> JobStatus {
+    pub(super) fn status_of(&self, row: &Row, holds_lock: bool) -> JobStatus {
         let mut status = row.status(holds_lock);
         status.given_up |=
             self.has_ledger() && !holds_lock && row.past_run().is_some_and(|past| self.policy.gives_up(past));
         status
     }
-
-    pub(super) async fn find_given_up_keys<D: Driver<C>, C>(&self, conn: &mut C) -> Result<Vec<String>, JobError> {
-        self.check_values()?;
-        let rows = ledger::read::<D, C>(conn, &sql::listing::unsuccessful_keys(self.name().as_str())).await;
-        // If this job has periods, its retry options apply to the periods, so don't judge its keys by them.
-        let policy = if self.policy.period.is_some() { Policy::default() } else { self.policy.clone() };
-        let mut keys = Vec::new();
-        for row in rows.map_err(|failed| self.read_error::<D, C>(conn, failed))? {
-            let job = Self { key: row.key(), policy: policy.clone(), ..self.clone() };
-            if job.status_of(&row, false).given_up
-                && (row.has_ended() || job.last_run::<D, C>(conn).await?.is_some_and(|run| run.given_up))
-            {
-                keys.extend(job.key);
-            }
-        }
-        Ok(keys)
-    }
-}
-
-pub(super) async fn read_all<D: Driver<C>, C>(conn: &mut C) -> Result<Vec<LedgerEntry>, LedgerError> {
-    let rows = ledger::read::<D, C>(conn, &sql::listing::read_all()).await?;
-    let (periods, rows): (Vec<_>, Vec<_>) = rows.into_iter().partition(Row::is_period_row);
-    let mut periods: HashMap<_, _> = periods.into_iter().map(|row| (row.job(), row)).collect();
-    let mut entries = Vec::with_capacity(rows.len());
-    for row in rows {
-        let (job, key) = (row.job(), row.key());
-        // The job row is sorted before the job's key rows, so it is the row that gets paired with the period row.
-        let snapshot = Snapshot::new(periods.remove(&job).into_iter().chain([row]));
-        let Some(row) = snapshot.key.as_ref().or(snapshot.summary()) else { continue };
-        // A run without an end may still be running, so check its lock. If the job's name is not a valid lock name, the
-        // row was written by hand and there is no lock to check.
-        let status = match (row.has_ended(), SingletonJob::new(job.as_str())) {
-            (false, Ok(named_job)) => SingletonJob { key: key.clone(), ..named_job }.last_run::<D, C>(conn).await?,
-            _ => None,
-        };
-        entries.push(LedgerEntry { job, key, status: status.unwrap_or_else(|| row.status(false)) });
-    }
-    Ok(entries)
 }

@@ -2,8 +2,11 @@
 
 use std::time::Duration;
 
-use diesel_named_lock::job::{JobError, SingletonJob, server_time};
+use diesel::{connection::SimpleConnection, prelude::*, sql_query, sql_types::Text};
+use diesel_named_lock::job::{Alarm, JobError, LedgerCursor, SingletonJob, read_ledger, read_ledger_page, server_time};
 use testkit::backend::DbConnection as MysqlConnection;
+
+use crate::database::*;
 
 pub fn alarms(conn: &mut MysqlConnection, job: &SingletonJob, limit: Duration) -> Result<Vec<String>, JobError> {
     let overdue = server_time(conn)? - limit;
@@ -21,4 +24,131 @@ pub fn alarms(conn: &mut MysqlConnection, job: &SingletonJob, limit: Duration) -
 fn the_monitor_function_matches_the_guide() {
     let function = include_str!("monitor.rs").split("\n\n").find(|part| part.starts_with("pub fn")).unwrap();
     assert!(include_str!("../../docs/jobs.md").contains(function));
+}
+
+/// Returns the keys that raise an alarm at the time `at`, with a limit of one day.
+fn failing_keys(conn: &mut MysqlConnection, job: &SingletonJob, at: Duration) -> Vec<String> {
+    set_clock(conn, at);
+    let key = |alarm| if let Alarm::KeyFailing { key, .. } = alarm { Some(key) } else { None };
+    job.alarms(conn, DAY).unwrap().into_iter().filter_map(key).collect()
+}
+
+#[test]
+fn a_key_raises_an_alarm_at_its_second_failure_or_when_its_first_is_older_than_the_limit() {
+    let database = database_with_ledger();
+    let (mut conn, job) = (database.connect(), job("tenants"));
+    let key = |key| job.clone().once_for(key);
+    set_clock(&mut conn, HOUR);
+    for failing in ["once", "twice", "twice", "recovered", "recovered"] {
+        run_and_fail(&key(failing), &mut conn);
+    }
+    assert_runs(&key("recovered"), &mut conn);
+    assert_eq!(failing_keys(&mut conn, &job, HOUR + DAY), ["twice"]);
+    assert_eq!(failing_keys(&mut conn, &job, HOUR + DAY + SECOND), ["once", "twice"]);
+}
+
+#[test]
+fn a_key_whose_runs_are_killed_raises_an_alarm_also_during_a_retry() {
+    for has_key_lock in [false, true] {
+        let database = database_with_ledger();
+        let (mut conn, job) = (database.connect(), job("killed"));
+        let key = if has_key_lock { job.clone().once_for("a").lock_per_key() } else { job.clone().once_for("a") };
+        assert_runs(&job.clone().once_for("b"), &mut conn);
+        abandon(&key, &database);
+        assert_eq!(job.alarms(&mut conn, DAY).unwrap(), []);
+        abandon(&key, &database);
+        let mut assert_alarm = || {
+            let alarms = Vec::from_iter(job.alarms(&mut conn, DAY).unwrap().iter().map(Alarm::to_string));
+            assert_eq!(alarms, ["key \"a\" has no recent success (failed or abandoned runs: 2)"]);
+        };
+        assert_alarm();
+        during_run(&key, &database, assert_alarm);
+        assert_eq!(job.alarms(&mut conn, DAY).unwrap(), []);
+    }
+}
+
+#[test]
+fn a_key_in_its_first_attempt_raises_no_alarm_however_long_it_takes() {
+    let database = database_with_ledger();
+    let (mut conn, job) = (database.connect(), job("slow"));
+    during_run(&job.clone().once_for("a"), &database, || assert!(failing_keys(&mut conn, &job, DAY).is_empty()));
+}
+
+#[test]
+fn a_key_that_fails_after_make_due_raises_an_alarm_once_its_success_is_older_than_the_limit() {
+    let database = database_with_ledger();
+    let (mut conn, job) = (database.connect(), job("redo").once_for("a"));
+    set_clock(&mut conn, HOUR);
+    assert_runs(&job, &mut conn);
+    job.make_due(&mut conn).unwrap();
+    run_and_fail(&job, &mut conn);
+    run_and_fail(&job, &mut conn);
+    assert!(failing_keys(&mut conn, &job, DAY).is_empty());
+    assert_eq!(failing_keys(&mut conn, &job, 2 * DAY), ["a"]);
+}
+
+#[test]
+fn a_ledger_without_the_index_gives_the_same_alarms() {
+    let database = database_with_ledger();
+    let (mut conn, job) = (database.connect(), job("no index"));
+    conn.batch_execute("ALTER TABLE named_lock_ledger DROP INDEX unsuccessful_runs").unwrap();
+    run_and_fail(&job.clone().once_for("a"), &mut conn);
+    assert_eq!(failing_keys(&mut conn, &job, DAY), ["a"]);
+}
+
+/// Returns how many rows and index entries the session has read so far.
+fn rows_read(conn: &mut MysqlConnection) -> u64 {
+    #[derive(QueryableByName)]
+    struct Counter {
+        #[diesel(sql_type = Text, column_name = Value)]
+        value: String,
+    }
+    let counters = sql_query("SHOW SESSION STATUS LIKE 'Handler_read%'").load::<Counter>(conn).unwrap();
+    counters.iter().map(|counter| counter.value.parse::<u64>().unwrap()).sum()
+}
+
+#[test]
+fn the_monitor_reads_no_key_that_succeeded_and_a_page_reads_no_other_job() {
+    let database = database_with_ledger();
+    let (mut conn, large, small) = (database.connect(), job("large"), job("small"));
+    assert_runs(&large.clone().once_for("first"), &mut conn);
+    database.add_succeeded_keys("");
+    for job in [&large, &small] {
+        run_and_fail(&job.clone().once_for("failed").max_attempts(1), &mut conn);
+    }
+    let mut count_rows = |work: &dyn Fn(&mut MysqlConnection)| {
+        let (first, second) = (rows_read(&mut conn), rows_read(&mut conn));
+        work(&mut conn);
+        // Reading the counters increases them too.
+        (rows_read(&mut conn) - second).saturating_sub(second - first)
+    };
+    let by_monitor = count_rows(&|conn| assert_eq!(large.alarms(conn, DAY).unwrap().len(), 1));
+    let cursor = LedgerCursor::one_job(small.name().as_str());
+    let by_page = count_rows(&|conn| assert_eq!(read_ledger_page(conn, &mut cursor.clone()).unwrap().len(), 2));
+    assert!(by_monitor < 100 && by_page < 100, "{by_monitor} and {by_page} rows");
+}
+
+#[test]
+fn the_pages_together_have_the_entries_of_the_whole_ledger() {
+    let database = database_with_ledger();
+    let (mut conn, jobs) = (database.connect(), [job("a"), job("b")]);
+    for job in &jobs {
+        assert_runs(&job.clone().once_per(DAY), &mut conn);
+    }
+    // These keys are sorted before the period row, which is therefore not on the page of the job row.
+    database.add_succeeded_keys("!");
+    // This run overwrites the job row, so only the period row shows the job's last period.
+    set_clock(&mut conn, DAY);
+    run_and_fail(&jobs[0].clone().once_for("key").at_most_every(HOUR), &mut conn);
+    let whole = read_ledger(&mut conn).unwrap();
+    assert_eq!(whole.len(), 5003);
+    let mut read_pages = |mut cursor: LedgerCursor| {
+        let mut entries = Vec::new();
+        while !cursor.is_finished() {
+            entries.extend(read_ledger_page(&mut conn, &mut cursor).unwrap());
+        }
+        entries
+    };
+    assert!(read_pages(LedgerCursor::all_jobs()) == whole);
+    assert!(read_pages(LedgerCursor::one_job(&whole[0].job)) == whole[..2502]);
 }

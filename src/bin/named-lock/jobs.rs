@@ -1,13 +1,15 @@
 //! The subcommand `jobs`, which lists the recorded runs of singleton jobs, or checks one job for a monitoring system.
 
+mod check;
+
 use std::time::{Duration, SystemTime};
 
 use clap::Args;
+use diesel_async::AsyncMysqlConnection;
 use diesel_named_lock::{
     LockName,
-    nonblocking::job::{JobError, JobState, LedgerEntry, LedgerError, SingletonJob, read_ledger, server_time},
+    nonblocking::job::{JobState, LedgerCursor, LedgerEntry, LedgerError, SingletonJob, read_ledger_page},
 };
-use humantime::format_duration;
 use serde_json::{Value, json};
 
 use crate::{
@@ -26,16 +28,16 @@ const HEADER: [&str; 7] = ["JOB", "KEY", "RUNS", "STARTED", "TOOK", "WHERE", "ST
 
 const HELP: &str = "\
 Exit status with --success-within, in the convention of monitoring plugins:
-   0  OK: the job has succeeded within that time
+   0  OK: the job has succeeded within that time, and no key is failing
    2  CRITICAL: the job has not succeeded within that time, has never run, or has given up on its
-      last period or on a key
+      last period; or one of its keys is failing or given up
    3  UNKNOWN: the table of job runs can't be read, or the command line is wrong";
 
 /// Lists the last run of each singleton job and of each job key, as recorded in the URL's database
 #[derive(Args)]
 #[command(after_help = HELP)]
 pub struct JobsOptions {
-    /// Show only this job
+    /// Show only this job. If it has 1,000 keys or more, the table leaves out the keys that have succeeded
     #[arg(value_parser = positional_name)]
     pub name: Option<LockName>,
 
@@ -43,8 +45,8 @@ pub struct JobsOptions {
     #[arg(long)]
     pub json: bool,
 
-    /// Act as a monitoring check. Fail if the job has not succeeded within this time, such as 26h. Also fail if the
-    /// job's last period or any of its keys is given up, which means that all attempts have failed
+    /// Act as a monitoring check. Fail if the job has not succeeded within this time, such as 26h, or has used up its
+    /// attempts. Also fail if any of its keys has failed and has not succeeded within this time
     #[arg(long, value_name = "TIME", value_parser = positive_duration, requires = "name", conflicts_with = "json")]
     pub success_within: Option<Duration>,
 
@@ -54,50 +56,61 @@ pub struct JobsOptions {
 
 pub async fn jobs(options: &JobsOptions) -> Result<u8, Failure> {
     if let (Some(name), Some(limit)) = (&options.name, options.success_within) {
-        let checked = check(&options.server, name, limit).await;
-        let (status, text) = checked.unwrap_or_else(|failure| (exit_status::UNKNOWN, format!("UNKNOWN: {failure}")));
-        return print(format!("{}\n", one_line(&text))).map(|()| status);
+        return check::check(&options.server, name, limit).await;
     }
     let mut conn = options.server.address()?.connect().await?;
-    let mut entries = with_response_limit(read_ledger(&mut conn)).await?.map_err(|error| match error {
-        LedgerError::NoTable { .. } => Failure::no_ledger("`jobs`", "SELECT"),
-        error => Failure::unavailable(error),
-    })?;
-    entries.retain(|entry| options.name.as_ref().is_none_or(|name| entry.job == name.as_str()));
-    print(match options.json {
-        true => format!("{:#}\n", json!({ "jobs": entries.iter().map(to_json).collect::<Value>() })),
-        false if entries.is_empty() => "no job has run\n".to_owned(),
-        false => table(HEADER, &entries.iter().map(row).collect::<Vec<_>>()),
-    })?;
+    let cursor = options.name.as_ref().map_or_else(LedgerCursor::all_jobs, |name| LedgerCursor::one_job(name.as_str()));
+    match options.json {
+        true => print_json(&mut conn, cursor).await?,
+        false => print_table(&mut conn, cursor, options.name.as_ref()).await?,
+    }
     Ok(exit_status::OK)
 }
 
-/// Checks a job for `--success-within`. Returns the exit status and the line to print for the monitoring system.
-async fn check(server: &ServerOptions, name: &LockName, limit: Duration) -> Result<(u8, String), Failure> {
-    let mut conn = server.address()?.connect().await?;
-    let job = SingletonJob::new(name)?;
-    let last = with_response_limit(job.status(&mut conn)).await?.map_err(|error| match error {
-        JobError::NoLedger { .. } => Failure::no_ledger(format!("job `{name}`"), "SELECT"),
-        error => error.into(),
-    })?;
-    let now = with_response_limit(server_time(&mut conn)).await?.map_err(Failure::unavailable)?;
-    let (is_recent, success) = match last.as_ref().and_then(|last| Some((last.last_success?, last.failures))) {
-        Some((success, failures)) => {
-            let age = now.duration_since(success).unwrap_or_default();
-            let rounded = format_duration(Duration::from_secs(age.as_secs()));
-            (age <= limit, format!("last succeeded {rounded} ago; failures since: {failures}"))
+pub async fn next_page(
+    conn: &mut AsyncMysqlConnection,
+    cursor: &mut LedgerCursor,
+) -> Result<Vec<LedgerEntry>, Failure> {
+    with_response_limit(read_ledger_page(conn, cursor)).await?.map_err(|error| match error {
+        LedgerError::NoTable { .. } => Failure::no_ledger("`jobs`", "SELECT"),
+        error => Failure::unavailable(error),
+    })
+}
+
+/// Prints each page as soon as it has been read, so that a large ledger needs no more memory than a small one.
+async fn print_json(conn: &mut AsyncMysqlConnection, mut cursor: LedgerCursor) -> Result<(), Failure> {
+    let mut is_empty = true;
+    while !cursor.is_finished() {
+        let mut text = String::new();
+        for entry in next_page(conn, &mut cursor).await? {
+            text += if is_empty { "{\n  \"jobs\": [" } else { "," };
+            text += &format!("\n{:#}", to_json(&entry)).replace('\n', "\n    ");
+            is_empty = false;
         }
-        None => (false, "has no recorded success".to_owned()),
-    };
-    let run = if last.is_some_and(|last| last.given_up) { "; its last run was given up" } else { "" };
-    let keys = match &with_response_limit(job.given_up_keys(&mut conn)).await??[..] {
-        [] => String::new(),
-        [key] => format!("; key {key:?} was given up"),
-        [key, more @ ..] => format!("; key {key:?} and {} more were given up", more.len()),
-    };
-    let is_ok = is_recent && run.is_empty() && keys.is_empty();
-    let (status, word) = if is_ok { (exit_status::OK, "OK") } else { (exit_status::CRITICAL, "CRITICAL") };
-    Ok((status, format!("{word}: job `{name}` {success}{run}{keys}")))
+        print(text)?;
+    }
+    print(if is_empty { "{\n  \"jobs\": []\n}\n" } else { "\n  ]\n}\n" })
+}
+
+/// Prints the entries as a table. If the job `name` has more keys than fit on one page, the table leaves out the keys
+/// that have succeeded.
+async fn print_table(
+    conn: &mut AsyncMysqlConnection,
+    mut cursor: LedgerCursor,
+    name: Option<&LockName>,
+) -> Result<(), Failure> {
+    let mut entries = next_page(conn, &mut cursor).await?;
+    if let Some(name) = name.filter(|_| !cursor.is_finished()) {
+        entries.retain(|entry| entry.key.is_none());
+        entries.extend(with_response_limit(SingletonJob::new(name)?.unsuccessful_keys(conn)).await??);
+        let footer = "this job has too many keys to show those that have succeeded; --json lists all keys\n";
+        return print(table(HEADER, &entries.iter().map(row).collect::<Vec<_>>()) + footer);
+    }
+    let mut rows: Vec<_> = entries.iter().map(row).collect();
+    while !cursor.is_finished() {
+        rows.extend(next_page(conn, &mut cursor).await?.iter().map(row));
+    }
+    print(if rows.is_empty() { "no job has run\n".to_owned() } else { table(HEADER, &rows) })
 }
 
 /// Returns the name of the state, the time at which the run ended, and the run's error message.

@@ -3,13 +3,14 @@
 use clap::Args;
 use diesel_named_lock::{
     LockName,
-    nonblocking::job::{JobState, SingletonJob},
+    nonblocking::job::{JobState, LedgerCursor, SingletonJob},
 };
 
 use crate::{
     exit_status,
     failure::Failure,
-    output::{one_line, print},
+    jobs::next_page,
+    output::print_line,
     server::{ServerOptions, with_response_limit},
     values::positional_name,
 };
@@ -54,6 +55,14 @@ pub async fn make_due(options: &MakeDueOptions) -> Result<u8, Failure> {
     };
     with_response_limit(job.make_due(&mut conn)).await??;
     let when = if last.state == JobState::Running { ", once its current run has ended" } else { "" };
-    print(format!("{}\n", one_line(&format!("{subject} is due again{when}"))))?;
+    // A user who has forgotten the key must not believe that the key will run again.
+    let has_keys = options.once_for.is_none()
+        && next_page(&mut conn, &mut LedgerCursor::one_job(name.as_str()))
+            .await?
+            .iter()
+            .any(|entry| entry.key.is_some());
+    let keys =
+        if has_keys { "; that does not apply to its keys, so add --once-for KEY to run one of them again" } else { "" };
+    print_line(&format!("{subject} is due again{when}{keys}"))?;
     Ok(exit_status::OK)
 }

@@ -1,15 +1,16 @@
 //! Reading the ledger on blocking connections.
 
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use diesel::result::QueryResult;
 
+use super::{Alarm, LedgerCursor, pages::PAGE_ROWS};
 use crate::{
     driver::{
         blocking::{Blocking, ready},
         connection::AnyConnection,
     },
-    job::{JobError, JobStatus, LedgerEntry, LedgerError, SingletonJob, ledger, status},
+    job::{JobError, JobStatus, LedgerEntry, LedgerError, SingletonJob, ledger},
 };
 
 impl SingletonJob {
@@ -59,11 +60,60 @@ impl SingletonJob {
         ready(self.last_run::<Blocking, C>(conn))
     }
 
+    /// Returns the reasons why the job needs attention, or an empty list if it is healthy. Call this method from a
+    /// health check, with a `limit` that is somewhat longer than the job's period.
+    ///
+    /// The job itself raises an alarm if it has never run, is [given up](JobStatus::given_up), or has not succeeded
+    /// within `limit`. The job's options select the run that is judged, as they do for [`status`](Self::status).
+    ///
+    /// Each key is judged separately, whatever the other keys do. A key raises an alarm if it is given up, or if it has
+    /// failed or was abandoned and has not succeeded within `limit`. After its first failure, a key has until `limit`
+    /// after the start of its last run to succeed. A second failure raises the alarm at once, because the ledger does
+    /// not show how old the first one is. The alarm ends when the key succeeds, or when you
+    /// [remove](Self::remove_keys_older_than) the key.
+    ///
+    /// The ledger has no record of a key for which the job was never called, so such a key raises no alarm.
+    ///
+    /// ```no_run
+    /// # use std::time::Duration;
+    /// # use diesel::MysqlConnection;
+    /// # use diesel_named_lock::job::{JobError, SingletonJob};
+    /// # fn check(conn: &mut MysqlConnection) -> Result<(), JobError> {
+    /// let job = SingletonJob::new("shop:invoices")?;
+    /// for alarm in job.alarms(conn, Duration::from_secs(26 * 3600))? {
+    ///     eprintln!("job shop:invoices: {alarm}");
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// Like [`status`](Self::status), call this method outside a transaction, on the server on which the job runs.
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of [`status`](Self::status).
+    pub fn alarms<C: AnyConnection>(&self, conn: &mut C, limit: Duration) -> Result<Vec<Alarm>, JobError> {
+        ready(self.find_alarms::<Blocking, C>(conn, limit))
+    }
+
+    /// Returns the entries of the job's keys whose last run has failed, is abandoned or is in progress. The entries are
+    /// sorted by the bytes of their keys.
+    ///
+    /// The server finds these keys in the ledger's index `unsuccessful_runs`. If the ledger
+    /// [lacks that index](crate::docs::jobs#monitoring), the server reads all keys of the job. In other respects, this
+    /// method behaves like [`status`](Self::status).
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of [`status`](Self::status).
+    pub fn unsuccessful_keys<C: AnyConnection>(&self, conn: &mut C) -> Result<Vec<LedgerEntry>, JobError> {
+        ready(self.find_unsuccessful_keys::<Blocking, C>(conn))
+    }
+
     /// Returns the job's keys that are [given up](JobStatus::given_up), which means that all allowed attempts for them
     /// have been made without success. The keys are sorted by their bytes.
     ///
-    /// The server has to read all keys of the job to find them. In other respects, this method behaves like
-    /// [`status`](Self::status). [The guide](crate::docs::jobs#monitoring) has an example.
+    /// In other respects, this method behaves like [`unsuccessful_keys`](Self::unsuccessful_keys).
     ///
     /// # Errors
     ///
@@ -75,7 +125,7 @@ impl SingletonJob {
 
 /// Returns the last run of every job and every key in the ledger of the connection's database. The entries are sorted
 /// by job, and a job's own entry comes before the entries of its keys. To read a single job, use
-/// [`SingletonJob::status`].
+/// [`SingletonJob::status`]. For a large ledger, use [`read_ledger_page`].
 ///
 /// This function takes two round trips, plus up to six for each run that has not ended. The result is not a consistent
 /// snapshot, because one run may end while another is being looked up.
@@ -101,7 +151,37 @@ impl SingletonJob {
 ///
 /// Returns [`LedgerError::NoTable`], or [`LedgerError::Database`] if the server does not respond.
 pub fn read_ledger<C: AnyConnection>(conn: &mut C) -> Result<Vec<LedgerEntry>, LedgerError> {
-    ready(status::read_all::<Blocking, C>(conn))
+    ready(LedgerCursor::all_jobs().read::<Blocking, C>(conn, u64::MAX))
+}
+
+/// Returns the next entries of the ledger, and moves `cursor` past them. A page has at most 1,000 entries, so this
+/// function can read a ledger of any size in little memory. In other respects, it behaves like [`read_ledger`].
+///
+/// A page may be empty, so ask the cursor whether more pages follow:
+///
+/// ```no_run
+/// # use diesel::MysqlConnection;
+/// use diesel_named_lock::job::{LedgerCursor, LedgerError, read_ledger_page};
+///
+/// # fn show(conn: &mut MysqlConnection) -> Result<(), LedgerError> {
+/// let mut cursor = LedgerCursor::one_job("shop:invoices");
+/// while !cursor.is_finished() {
+///     for entry in read_ledger_page(conn, &mut cursor)? {
+///         println!("{:?}: {:?}", entry.key, entry.status.state);
+///     }
+/// }
+/// # Ok(())
+/// # }
+/// ```
+///
+/// # Errors
+///
+/// Returns the errors of [`read_ledger`]. The cursor does not move then, so you can repeat the call.
+pub fn read_ledger_page<C: AnyConnection>(
+    conn: &mut C,
+    cursor: &mut LedgerCursor,
+) -> Result<Vec<LedgerEntry>, LedgerError> {
+    ready(cursor.read::<Blocking, C>(conn, PAGE_ROWS))
 }
 
 /// Returns the current time of the server's clock, which you can compare with the times in a [`JobStatus`].

@@ -1,12 +1,13 @@
 //! Reading the ledger on async connections.
 
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use diesel::result::QueryResult;
 
+use super::{Alarm, LedgerCursor, pages::PAGE_ROWS};
 use crate::{
     driver::{connection::nonblocking::AnyConnection, nonblocking::Nonblocking},
-    job::{JobError, JobStatus, LedgerEntry, LedgerError, ledger, nonblocking::SingletonJob, status},
+    job::{JobError, JobStatus, LedgerEntry, LedgerError, ledger, nonblocking::SingletonJob},
     lock::nonblocking::cancel::{disarm_poison, poison_on_drop},
 };
 
@@ -28,6 +29,47 @@ impl SingletonJob {
             let mut conn = poison_on_drop(conn);
             let last_run = self.0.last_run::<Nonblocking, C>(&mut conn).await;
             disarm_poison(conn, last_run)
+        }
+    }
+
+    /// Returns the reasons why the job needs attention, or an empty list if it is healthy. See the blocking
+    /// [`SingletonJob::alarms`](crate::job::SingletonJob::alarms) for details.
+    ///
+    /// If the future is dropped before it completes, the connection is closed.
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as the blocking version.
+    #[expect(clippy::manual_async_fn, reason = "`Send` is part of the signature, also for generic callers")]
+    pub fn alarms<C: AnyConnection>(
+        &self,
+        conn: &mut C,
+        limit: Duration,
+    ) -> impl Future<Output = Result<Vec<Alarm>, JobError>> + Send {
+        async move {
+            let mut conn = poison_on_drop(conn);
+            let result = self.0.find_alarms::<Nonblocking, C>(&mut conn, limit).await;
+            disarm_poison(conn, result)
+        }
+    }
+
+    /// Returns the entries of the job's keys whose last run has failed, is abandoned or is in progress. See the blocking
+    /// [`SingletonJob::unsuccessful_keys`](crate::job::SingletonJob::unsuccessful_keys) for details.
+    ///
+    /// If the future is dropped before it completes, the connection is closed.
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as the blocking version.
+    #[expect(clippy::manual_async_fn, reason = "`Send` is part of the signature, also for generic callers")]
+    pub fn unsuccessful_keys<C: AnyConnection>(
+        &self,
+        conn: &mut C,
+    ) -> impl Future<Output = Result<Vec<LedgerEntry>, JobError>> + Send {
+        async move {
+            let mut conn = poison_on_drop(conn);
+            let result = self.0.find_unsuccessful_keys::<Nonblocking, C>(&mut conn).await;
+            disarm_poison(conn, result)
         }
     }
 
@@ -67,8 +109,28 @@ pub fn read_ledger<C: AnyConnection>(
 ) -> impl Future<Output = Result<Vec<LedgerEntry>, LedgerError>> + Send {
     async move {
         let mut conn = poison_on_drop(conn);
-        let entries = status::read_all::<Nonblocking, C>(&mut conn).await;
+        let entries = LedgerCursor::all_jobs().read::<Nonblocking, C>(&mut conn, u64::MAX).await;
         disarm_poison(conn, entries)
+    }
+}
+
+/// Returns the next entries of the ledger, and moves `cursor` past them. See the blocking
+/// [`read_ledger_page`](fn@crate::job::read_ledger_page) for details.
+///
+/// If the future is dropped before it completes, the connection is closed.
+///
+/// # Errors
+///
+/// Returns the same errors as the blocking version.
+#[expect(clippy::manual_async_fn, reason = "`Send` is part of the signature, also for generic callers")]
+pub fn read_ledger_page<C: AnyConnection>(
+    conn: &mut C,
+    cursor: &mut LedgerCursor,
+) -> impl Future<Output = Result<Vec<LedgerEntry>, LedgerError>> + Send {
+    async move {
+        let mut conn = poison_on_drop(conn);
+        let result = cursor.read::<Nonblocking, C>(&mut conn, PAGE_ROWS).await;
+        disarm_poison(conn, result)
     }
 }
 

@@ -70,6 +70,19 @@ impl Database {
         Pool::builder().max_size(1).build(ConnectionManager::new(&self.url)).expect("a pool")
     }
 
+    /// Adds the keys `0000` to `2499`, each after `prefix`, to each job in the ledger. Their runs are copies of the job's
+    /// last run, which must have succeeded.
+    pub fn add_succeeded_keys(&self, prefix: &str) {
+        let numbers = (0..50).map(|number| format!("SELECT {number} AS n")).collect::<Vec<_>>().join(" UNION ");
+        let columns = "runs, started_at, counts_from, ended_at, host, process_id, connection_id";
+        let insert = format!(
+            "INSERT INTO named_lock_ledger (job, job_key, {columns})
+             SELECT job, CONCAT('{prefix}', LPAD(a.n * 50 + b.n, 4, '0')), {columns}
+             FROM named_lock_ledger, ({numbers}) AS a, ({numbers}) AS b WHERE job_key = ''"
+        );
+        self.connect().batch_execute(&insert).expect("the keys");
+    }
+
     pub fn has_table(&self, table: &str) -> bool {
         let query = format!(
             "SELECT COUNT(*) AS number FROM information_schema.TABLES

@@ -1,0 +1,56 @@
+//! `jobs --success-within`, which checks one job for a monitoring system.
+
+use std::time::Duration;
+
+use diesel_named_lock::{
+    LockName,
+    nonblocking::job::{Alarm, JobError, SingletonJob, server_time},
+};
+use humantime::format_duration;
+
+use crate::{
+    exit_status,
+    failure::Failure,
+    output::{monitoring_line, print},
+    server::{ServerOptions, with_response_limit},
+};
+
+/// Prints one line for the monitoring system, and returns the exit status.
+pub async fn check(server: &ServerOptions, name: &LockName, limit: Duration) -> Result<u8, Failure> {
+    let judged = judge(server, name, limit).await;
+    let (status, text) = judged.unwrap_or_else(|failure| (exit_status::UNKNOWN, format!("UNKNOWN: {failure}")));
+    print(format!("{}\n", monitoring_line(&text))).map(|()| status)
+}
+
+async fn judge(server: &ServerOptions, name: &LockName, limit: Duration) -> Result<(u8, String), Failure> {
+    let mut conn = server.address()?.connect().await?;
+    let job = SingletonJob::new(name)?;
+    let alarms = with_response_limit(job.alarms(&mut conn, limit)).await?.map_err(|error| match error {
+        JobError::NoLedger { .. } => Failure::no_ledger(format!("job `{name}`"), "SELECT"),
+        error => error.into(),
+    })?;
+    let (status, word) = if alarms.is_empty() { (exit_status::OK, "OK") } else { (exit_status::CRITICAL, "CRITICAL") };
+    let last = with_response_limit(job.status(&mut conn)).await??;
+    let now = with_response_limit(server_time(&mut conn)).await?.map_err(Failure::unavailable)?;
+    let success = match last.and_then(|last| Some((last.last_success?, last.failures))) {
+        Some((success, failures)) => {
+            let age = Duration::from_secs(now.duration_since(success).unwrap_or_default().as_secs());
+            format!("last succeeded {} ago; failures since: {failures}", format_duration(age))
+        }
+        None => "has no recorded success".to_owned(),
+    };
+    Ok((status, format!("{word}: job `{name}` {success}{}", summarize(&alarms))))
+}
+
+/// The number of alarms that the line quotes. Monitoring systems cut off a long line.
+const QUOTED_ALARMS: usize = 3;
+
+/// Describes the alarms that the time of the job's last success does not explain.
+fn summarize(alarms: &[Alarm]) -> String {
+    let mut alarms = alarms.iter().filter(|alarm| !matches!(alarm, Alarm::NeverRan | Alarm::NoRecentSuccess));
+    let quoted: String = alarms.by_ref().take(QUOTED_ALARMS).map(|alarm| format!("; {alarm}")).collect();
+    match alarms.count() {
+        0 => quoted,
+        more => format!("{quoted}; further keys with an alarm: {more}"),
+    }
+}

@@ -1,0 +1,92 @@
+//! Decides whether a job has missed work that someone should look at.
+
+use std::{
+    fmt,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+
+use crate::{
+    driver::{Driver, retry::Failed},
+    job::{JobError, JobStatus, LedgerEntry, SingletonJob, ledger},
+};
+
+/// A reason why a job needs attention, as [`SingletonJob::alarms`] returns it.
+///
+/// The `Display` text is a short clause without the job's name, such as `key "acme" was given up`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Alarm {
+    /// The ledger has no run of the job. Either nothing calls the job, or the name or the database is wrong.
+    NeverRan,
+    /// The job has not succeeded within the limit.
+    NoRecentSuccess,
+    /// The job's last run is [given up](JobStatus::given_up).
+    GivenUp,
+    /// A key is [given up](JobStatus::given_up).
+    #[non_exhaustive]
+    KeyGivenUp {
+        /// The key.
+        key: String,
+        /// The key's last run.
+        status: JobStatus,
+    },
+    /// A key has failed or was abandoned, and has not succeeded within the limit.
+    #[non_exhaustive]
+    KeyFailing {
+        /// The key.
+        key: String,
+        /// The key's last run, which may be a retry that is in progress.
+        status: JobStatus,
+    },
+}
+
+impl fmt::Display for Alarm {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NeverRan => write!(f, "it never ran"),
+            Self::NoRecentSuccess => write!(f, "it has no recent success"),
+            Self::GivenUp => write!(f, "its last run was given up"),
+            Self::KeyGivenUp { key, .. } => write!(f, "key {key:?} was given up"),
+            Self::KeyFailing { key, status } => {
+                write!(f, "key {key:?} has no recent success (failed or abandoned runs: {})", status.failures)
+            }
+        }
+    }
+}
+
+impl SingletonJob {
+    pub(super) async fn find_alarms<D: Driver<C>, C>(
+        &self,
+        conn: &mut C,
+        limit: Duration,
+    ) -> Result<Vec<Alarm>, JobError> {
+        self.check_values()?;
+        let now = ledger::server_time::<D, C>(conn).await;
+        let now = now.map_err(|error| self.read_error::<D, C>(conn, Failed { number: None, error }))?;
+        let earliest = now.checked_sub(limit).unwrap_or(UNIX_EPOCH);
+        let of_job = match self.last_run::<D, C>(conn).await? {
+            None => Some(Alarm::NeverRan),
+            Some(status) if status.given_up => Some(Alarm::GivenUp),
+            Some(status) => (status.last_success < Some(earliest)).then_some(Alarm::NoRecentSuccess),
+        };
+        let keys = self.find_unsuccessful_keys::<D, C>(conn).await?;
+        Ok(of_job.into_iter().chain(keys.into_iter().filter_map(|entry| key_alarm(entry, earliest))).collect())
+    }
+}
+
+/// Judges a key whose last run has not succeeded. `earliest` is the earliest time that is within the limit.
+fn key_alarm(LedgerEntry { key, status, .. }: LedgerEntry, earliest: SystemTime) -> Option<Alarm> {
+    let key = key?;
+    if status.given_up {
+        return Some(Alarm::KeyGivenUp { key, status });
+    }
+    let is_overdue = match status.failures {
+        0 => false,
+        // Leave time for a retry.
+        1 => status.started < earliest,
+        // The ledger stores only the last run, so the first failure may be of any age. If we waited for the last run to
+        // get old, a key that is retried more often than the limit would never be reported.
+        _ => true,
+    };
+    (is_overdue && status.last_success < Some(earliest)).then_some(Alarm::KeyFailing { key, status })
+}
