@@ -11,47 +11,10 @@ use crate::{
 };
 
 /// Runs `named-lock holder`, and passes a file that contains `content` as the value of `option`.
-fn log_in(url: &str, option: &str, content: impl AsRef<[u8]>) -> Finished {
+pub fn log_in(url: &str, option: &str, content: impl AsRef<[u8]>) -> Finished {
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(&file, content).unwrap();
     finish(tool_at(url, &["holder", "x", option, file.path().to_str().unwrap()]))
-}
-
-fn encoding_variants(text: &str) -> [Vec<u8>; 7] {
-    let windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
-    [
-        text.into(),
-        text.trim_end().into(),
-        text.replace('\n', "\r").into(),
-        text.chars().map(|latin1| latin1 as u8).collect(),
-        windows.encode_utf16().flat_map(u16::to_le_bytes).collect(),
-        windows.encode_utf16().flat_map(u16::to_be_bytes).collect(),
-        windows.into(),
-    ]
-}
-
-#[test]
-fn each_kind_of_file_is_read_with_common_encodings_and_line_endings() {
-    let (user, tcp) = (account(""), server().tcp_url());
-    let port = port(server());
-    let options = format!(
-        "[client]\n# café\nhost = 127.0.0.1\nport={port} # it's a comment\n  user={user}\ncompress\npassword = \"{PASSWORD}\"\n\
-         [mysqldump]\nuser=other\n"
-    );
-    let variables = format!(
-        "LOGIN={user}:{ENCODED_PASSWORD}\n# café\nTITLE=two words\nexport DATABASE_URL=\"{}\"\n",
-        url_of("${LOGIN}", tcp)
-    );
-    for (url, option, text) in [
-        (&*url_of(&user, tcp), "--password-file", format!("{PASSWORD}\n")),
-        ("", "--defaults-file", options),
-        ("mysql://127.0.0.1:1", "--env-file", variables),
-    ] {
-        for content in encoding_variants(&text) {
-            let free = log_in(url, option, &content);
-            assert_eq!(free.stdout, "`x` is free\n", "{}: {}", content.escape_ascii(), free.stderr);
-        }
-    }
 }
 
 #[test]
@@ -87,7 +50,8 @@ fn an_unusable_file_is_reported_without_showing_its_secrets() {
         ("--defaults-file", "[mysql]\npassword=secret", "no group [client]"),
         ("--defaults-file", "[client\npassword=secret", "line 1"),
         ("--defaults-file", "[client]\nssl-mdoe=required", "unknown TLS option `ssl_mdoe`"),
-        ("--env-file", "DATABASE_URL='secret", "no valid line DATABASE_URL"),
+        ("--env-file", "DATABASE_URL='secret", "line 1"),
+        ("--env-file", "URL=secret", "no line DATABASE_URL"),
         ("--env-file", "DATABASE_URL=secret\nDATABASE_URL=other", "twice"),
         ("--env-file", "DATABASE_URL=mysql://app:secret@localhost?socket=/none/${UNSET}", "`UNSET`, which is not set"),
         ("--env-file", "DIR=$NO_DIR\nDATABASE_URL=mysql://localhost?socket=/none/$DIR", "`NO_DIR`, which is not set"),

@@ -19,6 +19,7 @@ use tokio::time::{sleep, timeout};
 use super::{
     Address,
     challenge::{Plugin, retry_after_panic},
+    password::describe_refused,
     tls,
 };
 use crate::failure::Failure;
@@ -109,7 +110,7 @@ impl Address {
                 Some(unreadable) => self.error(unreadable, false),
                 None => ConnectError {
                     is_denied: is_denied(&error),
-                    ..self.error(explain(&error, opts), is_transient(&error))
+                    ..self.error(explain(&error, opts, self.password_source.as_deref()), is_transient(&error))
                 },
             }
         })?;
@@ -161,8 +162,11 @@ pub async fn with_response_limit<T>(queries: impl Future<Output = T>) -> Result<
 }
 
 /// Returns the message for a failed login, followed by a hint if the likely cause is known.
-fn explain(error: &mysql_async::Error, opts: &Opts) -> String {
-    let text = root_cause(error);
+fn explain(error: &mysql_async::Error, opts: &Opts, password_source: Option<&str>) -> String {
+    let mut text = root_cause(error);
+    if let Some(source) = password_source.filter(|_| is_denied(error)) {
+        text += &format!("; {}", describe_refused(opts.pass().unwrap_or_default(), source));
+    }
     let unsupported_plugin;
     let remedy = match error {
         // The server may also pick such a plugin if the account does not exist.

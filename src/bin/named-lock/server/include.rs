@@ -6,7 +6,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::system;
+use super::{
+    system,
+    text_file::{NOT_UTF8, is_garbled},
+};
 
 /// The characters that begin a directive. Newer versions of MariaDB accept `?`, which works like `!` but skips the
 /// files and directories that the user has no permission to read.
@@ -15,6 +18,10 @@ pub const MARKERS: [char; 2] = ['!', '?'];
 /// Returns the files that `directive` names. As in the standard command-line clients, a missing file is skipped, but a
 /// missing directory is an error. Calls `warn` if a file is skipped that other clients may read.
 pub fn included_files(directive: &str, warn: impl Fn(&str)) -> Result<Vec<PathBuf>, String> {
+    // A garbled path would be skipped as missing. A `#` may begin a comment, for which `why_missed` has a warning.
+    if directive.split('#').next().is_some_and(is_garbled) {
+        return Err(format!("the directive {NOT_UTF8}"));
+    }
     let skips_denied = directive.starts_with('?');
     let words = directive.strip_prefix(MARKERS).and_then(|rest| rest.trim_start().split_once(char::is_whitespace));
     let mut paths = match words.map(|(word, rest)| (word, rest.trim())) {

@@ -7,6 +7,7 @@
 //!   parameters.
 //! - A MySQL option file (`option_file`) supplies the settings that the URL leaves out. The module `include` finds
 //!   the files that it includes.
+//! - `text_file` reads and decodes each of these files, and also a password file.
 //! - The operating system supplies the default user name and socket (`system`).
 //!
 //! The module `connect` opens connections to an `Address`. The module `password` chooses the password for each login,
@@ -24,15 +25,15 @@ mod text_file;
 mod tls;
 mod url;
 
-use std::{collections::HashSet, env, fmt::Display, path::PathBuf};
+use std::{collections::HashSet, env, ffi::OsString, fmt::Display, path::PathBuf};
 
 use clap::Args;
 
-use self::option_file::ClientOptions;
 pub use self::{
     connect::{ConnectError, RESPONSE_LIMIT, with_response_limit},
     url::Address,
 };
+use self::{option_file::ClientOptions, text_file::Setting};
 use crate::{failure::Failure, output::print_stderr};
 
 const NO_SERVER: &str = "no server is named: give --url, or set DATABASE_URL, such as mysql://user@host/database";
@@ -81,24 +82,21 @@ impl ServerOptions {
     /// Builds the server's address. Reads the files that the options name, and prompts for the password if
     /// `--ask-password` is given.
     pub fn address(&self) -> Result<Address, Failure> {
-        let (url, source) = match &self.env_file {
-            Some(path) => env_file::database_url(path).map(|(url, source)| (Some(url), source))?,
-            None => (self.url.clone().or_else(|| env::var("DATABASE_URL").ok()), "the URL".to_owned()),
-        };
+        let url = self.url()?;
         let defaults = self.credentials.defaults()?;
         // Don't default to localhost, because each machine could then use its own server, and its locks would not
         // exclude other machines. The exception is an option file that names no host, because any MySQL client reads
         // that file as meaning localhost. That exception does not apply if the URL is empty, because an empty URL is
         // more likely a variable that was not filled in.
         let has_fallback = defaults.names_server() || (url.is_none() && self.credentials.defaults_file.is_some());
-        let url = url.filter(|url| !url.is_empty() || self.env_file.is_some());
+        let url = url.filter(|url| !url.value.is_empty());
         if url.is_none() && !has_fallback {
             return Err(Failure::usage(NO_SERVER));
         }
         // Get the password before building the address, because having a password can decide between TCP and a socket.
         let password = self.credentials.password()?;
         let defaults = defaults.with_password(password.clone());
-        let address = address(url.as_deref(), &source, &defaults)?;
+        let address = address(url.as_ref(), &defaults)?;
         let is_inherited = self.url.is_none() && self.env_file.is_none();
         if is_inherited
             && defaults.names_server()
@@ -112,6 +110,15 @@ impl ServerOptions {
         }
         address.passwords().file.clone_from(&self.credentials.password_file);
         Ok(address.with_password_override(password))
+    }
+
+    fn url(&self) -> Result<Option<Setting>, Failure> {
+        if let Some(path) = &self.env_file {
+            return env_file::database_url(path).map(Some);
+        }
+        let url = self.url.clone().map(Ok).or_else(|| env::var_os("DATABASE_URL").map(OsString::into_string));
+        let url = url.transpose().map_err(|_| Failure::usage("the environment variable DATABASE_URL is not UTF-8"))?;
+        Ok(url.map(|value| Setting { value, source: "the URL".into() }))
     }
 }
 
@@ -140,26 +147,27 @@ pub fn nodes(given: &[String], credentials: &Credentials) -> Result<Vec<Node>, F
     if let Some((name, _)) = split.iter().find(|(name, _)| !names.insert(name)) {
         return Err(Failure::usage(format!("two nodes have the name `{name}`: give each node its own")));
     }
-    let defaults = credentials.defaults()?;
-    let addresses = split.iter().map(|(name, url)| address(Some(url), &format!("the node `{name}`"), &defaults));
-    let addresses = addresses.collect::<Result<Vec<_>, _>>()?;
-    let password = credentials.password()?;
+    let (defaults, password) = (credentials.defaults()?, credentials.password()?);
+    let defaults = defaults.with_password(password.clone());
+    let urls = split.iter().map(|&(name, url)| Setting { value: url.into(), source: format!("the node `{name}`") });
+    let addresses = urls.map(|url| address(Some(&url), &defaults)).collect::<Result<Vec<_>, _>>()?;
     let names = split.into_iter().map(|(name, _)| name.to_owned());
     let nodes = names.zip(addresses);
     Ok(nodes.map(|(name, address)| Node { name, address: address.with_password_override(password.clone()) }).collect())
 }
 
-/// Builds an address, and warns if Diesel would connect elsewhere. `source` tells the user where the URL is from.
-fn address(url: Option<&str>, source: &str, defaults: &ClientOptions) -> Result<Address, Failure> {
+/// Builds an address, and warns if Diesel would connect elsewhere.
+fn address(url: Option<&Setting>, defaults: &ClientOptions) -> Result<Address, Failure> {
     let what = if url.is_some() { "URL" } else { "address" };
     let invalid = |why| Failure::usage(format!("the {what} of the server is not valid: {why}"));
     let address = Address::new(url, defaults).map_err(invalid)?;
-    if let Some(host) = &address.bypassed_host {
+    address.refuse_garbled(defaults)?;
+    if let (Some(url), Some(host)) = (url, &address.bypassed_host) {
         let why = format!(
             "using the socket {}, but Diesel connects to {host} by TCP; remove `unix_socket`, or change the host to `localhost`",
             address.display_name
         );
-        print_warning(source, &why);
+        print_warning(&url.source, &why);
     }
     Ok(address)
 }
@@ -175,14 +183,15 @@ impl Credentials {
         Ok(self.defaults_file.as_deref().map(ClientOptions::read).transpose()?.unwrap_or_default())
     }
 
-    fn password(&self) -> Result<Option<String>, Failure> {
+    fn password(&self) -> Result<Option<Setting>, Failure> {
         if let Some(path) = &self.password_file {
             return password::read(path).map(Some);
         }
         if self.ask_password {
             let asked = rpassword::prompt_password("Password: ");
             let no_terminal = |error| format!("there is no terminal to ask for the password: {error}");
-            return asked.map(Some).map_err(no_terminal).map_err(Failure::usage);
+            let value = asked.map_err(no_terminal).map_err(Failure::usage)?;
+            return Ok(Some(Setting { value, source: "the prompt".into() }));
         }
         Ok(None)
     }

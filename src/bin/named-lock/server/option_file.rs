@@ -5,7 +5,7 @@ use std::{collections::HashMap, path::Path};
 use super::{
     include::{self, included_files},
     print_warning, system,
-    text_file::TextFile,
+    text_file::{MAX_BYTES, MAX_MIB, NOT_UTF8, Setting, TextFile, is_garbled},
     tls::{Mode, Tls},
 };
 use crate::failure::Failure;
@@ -14,6 +14,9 @@ const GROUPS: [&str; 3] = ["client", "client-server", "client-mariadb"];
 
 /// The maximum nesting of `!include`. The limit stops the recursion if files include each other.
 const MAX_DEPTH: usize = 10;
+
+/// The maximum number of files to read. A file that is included twice counts twice.
+const MAX_FILES: usize = 1000;
 
 /// The supported options that select the server, the account and the database.
 const LOGIN_OPTIONS: [&str; 7] = ["host", "port", "socket", "protocol", "user", "password", "database"];
@@ -27,9 +30,11 @@ const TLS_OPTIONS: [&str; 7] =
 pub struct ClientOptions {
     /// The last value of each option, keyed by its name with `-` replaced by `_`. A boolean option such as `ssl` may
     /// have an empty value.
-    values: HashMap<String, String>,
+    values: HashMap<String, Setting>,
     /// Whether at least one of the [`GROUPS`] was found.
     has_group: bool,
+    files_read: usize,
+    bytes_read: usize,
 }
 
 impl ClientOptions {
@@ -40,10 +45,28 @@ impl ClientOptions {
     }
 
     pub fn get(&self, name: &str) -> Option<&str> {
-        self.values.get(name).map(String::as_str).filter(|value| !value.is_empty())
+        self.setting(name).map(|setting| &*setting.value)
     }
 
-    pub fn with_password(mut self, password: Option<String>) -> Self {
+    pub fn setting(&self, name: &str) -> Option<&Setting> {
+        self.values.get(name).filter(|setting| !setting.value.is_empty())
+    }
+
+    /// Fails if a value that is in use comes from these options and could not be decoded. `used` has the name of each
+    /// option, and the value that the connection will have for it.
+    pub fn refuse_garbled(&self, used: &[(&str, Option<&str>)]) -> Result<(), Failure> {
+        for &(name, used) in used {
+            if let Some(Setting { value, source }) = self.setting(name)
+                && used == Some(value)
+                && is_garbled(value)
+            {
+                return Err(Failure::usage(format!("{source}: the value of `{name}` {NOT_UTF8}")));
+            }
+        }
+        Ok(())
+    }
+
+    pub fn with_password(mut self, password: Option<Setting>) -> Self {
         self.values.extend(password.map(|password| ("password".into(), password)));
         self
     }
@@ -77,7 +100,7 @@ impl ClientOptions {
     }
 
     fn is_on(&self, name: &str) -> bool {
-        self.values.get(name).is_some_and(|value| !["0", "off", "false"].contains(&&*value.to_lowercase()))
+        self.values.get(name).is_some_and(|setting| !["0", "off", "false"].contains(&&*setting.value.to_lowercase()))
     }
 
     /// Reads one file, and the files that it includes. `is_for_clients` says whether the current group is one of the
@@ -87,10 +110,18 @@ impl ClientOptions {
         if depth > MAX_DEPTH {
             return Err(file.invalid("it includes itself"));
         }
-        for (line, number) in file.read()?.lines().map(str::trim).zip(1..) {
+        let text = file.read()?;
+        self.files_read += 1;
+        self.bytes_read += text.len();
+        if self.files_read > MAX_FILES || self.bytes_read > MAX_BYTES {
+            return Err(file.invalid(format!(
+                "with this file, the options exceed {MAX_FILES} files or {MAX_MIB} MiB in total; check the includes"
+            )));
+        }
+        for (line, number) in text.lines().map(str::trim).zip(1..) {
             let invalid = |why: &str| file.invalid(format!("line {number}: {why}"));
-            let warn = |why: &str| print_warning(file.line(number), why);
             if line.starts_with(include::MARKERS) {
+                let warn = |why: &str| print_warning(file.line(number), why);
                 for path in included_files(line, warn).map_err(|why| invalid(&why))? {
                     self.include(&path, is_for_clients, depth + 1)?;
                 }
@@ -99,16 +130,21 @@ impl ClientOptions {
                 is_for_clients = GROUPS.contains(&&*group.trim().to_lowercase());
                 self.has_group |= is_for_clients;
             } else if is_for_clients && !line.starts_with(';') {
-                self.set(without_comment(line), warn).map_err(|why| invalid(&why))?;
+                self.set(without_comment(line), file.line(number)).map_err(|why| invalid(&why))?;
             }
         }
         Ok(())
     }
 
-    fn set(&mut self, line: &str, warn: impl Fn(&str)) -> Result<(), String> {
+    fn set(&mut self, line: &str, source: String) -> Result<(), String> {
+        let warn = |why: &str| print_warning(&source, why);
         let (name, value) = line.split_once(['=', ':']).unwrap_or((line, ""));
         let name = name.trim().to_lowercase().replace('-', "_");
         let name = name.trim_start_matches("loose_").trim_start_matches("enable_");
+        // The garbled character may be a no-break space beside a name that we know.
+        if is_garbled(name) && is_supported(name.trim_matches(|c: char| !c.is_ascii_alphabetic())) {
+            return Err(format!("the name of the option {NOT_UTF8}"));
+        }
         let value = unquote(value.trim());
         let (name, value) = match name.split_once('_') {
             Some((negation @ ("skip" | "disable"), name @ ("ssl" | "ssl_verify_server_cert"))) => {
@@ -128,15 +164,19 @@ impl ClientOptions {
             return Err(format!("unknown TLS option `{name}`; known are {}", TLS_OPTIONS.join(", ")));
         }
         if matches!(name, "ssl_ca" | "ssl_cert" | "ssl_key" | "ssl_cipher") && !value.is_empty() {
-            self.values.insert("ssl".into(), "1".into());
+            self.values.insert("ssl".into(), Setting { value: "1".into(), source: source.clone() });
         }
-        self.values.insert(name.into(), value);
+        self.values.insert(name.into(), Setting { value, source });
         Ok(())
     }
 }
 
 fn option_file(path: &Path) -> TextFile<'_> {
     TextFile { kind: "option file", path }
+}
+
+fn is_supported(name: &str) -> bool {
+    LOGIN_OPTIONS.contains(&name) || TLS_OPTIONS.contains(&name)
 }
 
 /// Returns the option that `name` stands for, if `name` is an abbreviation of one of the [`LOGIN_OPTIONS`]. MariaDB's

@@ -7,7 +7,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{ConnectError, challenge::Plugin, text_file::TextFile};
+use super::{
+    ConnectError,
+    challenge::Plugin,
+    text_file::{NOT_UTF8, Setting, TextFile, is_garbled},
+};
 use crate::failure::Failure;
 
 type Password = Option<String>;
@@ -37,7 +41,7 @@ impl Passwords {
         // Reread the password file only if it is a regular file, because a pipe can't be read twice. Ignore an empty
         // password, which suggests that the file is being rewritten.
         let in_file = self.file.as_deref().filter(|file| file.is_file()).and_then(|file| read(file).ok());
-        let in_file = in_file.filter(|password| !password.is_empty());
+        let in_file = in_file.map(|setting| setting.value).filter(|password| !password.is_empty());
         let newest = in_file.or_else(|| self.accepted.clone()).or_else(|| initial.map(str::to_owned));
         let limit = self.plugin.max_refusals(newest.as_deref());
         let Some(refusals) = self.refused.get(&newest) else { return Ok(newest) };
@@ -76,12 +80,26 @@ impl Passwords {
 }
 
 /// Returns the first line of the file given to `--password-file`.
-pub fn read(path: &Path) -> Result<String, Failure> {
+pub fn read(path: &Path) -> Result<Setting, Failure> {
     // Don't quote the path in this message, because the user may have passed the password itself by mistake.
     if let Err(error) = fs::metadata(path) {
         let text = format!("can't read the file given to --password-file, which must be a path: {error}");
         return Err(Failure::usage(text));
     }
-    let text = TextFile { kind: "password file", path }.read()?;
-    Ok(text.lines().next().unwrap_or_default().to_owned())
+    let file = TextFile { kind: "password file", path };
+    let (value, source) = (file.read()?.lines().next().unwrap_or_default().to_owned(), file.line(1));
+    if is_garbled(&value) {
+        return Err(Failure::usage(format!("{source}: the password {NOT_UTF8}")));
+    }
+    Ok(Setting { value, source })
+}
+
+/// Tells the user where a refused password came from, and points out the mistakes that an editor does not show.
+pub fn describe_refused(password: &str, source: &str) -> String {
+    let mistake = match password {
+        "" => ", and is empty",
+        _ if password.trim() != password => ", and begins or ends with whitespace, which counts as part of it",
+        _ => "",
+    };
+    format!("the password came from {source}{mistake}")
 }

@@ -1,10 +1,29 @@
-//! Reads text files in the encodings and with the line endings that editors on different systems produce.
+//! Reads the text files that the user passes: env files, option files and password files.
 
-use std::{fmt::Display, fs, path::Path};
+use std::{fmt::Display, fs::File, io::Read, path::Path};
 
-use encoding_rs::{UTF_8, WINDOWS_1252};
+use encoding_rs::UTF_8;
 
 use crate::failure::Failure;
+
+pub const MAX_MIB: usize = 1;
+pub const MAX_BYTES: usize = MAX_MIB << 20;
+
+/// The end of the message about a value that [`is_garbled`].
+pub const NOT_UTF8: &str = "is not UTF-8; save the file as UTF-8";
+
+/// Returns whether `text` comes from bytes that [`TextFile::read`] could not decode.
+pub fn is_garbled(text: &str) -> bool {
+    text.contains(char::REPLACEMENT_CHARACTER)
+}
+
+/// A value, and where the user has given it.
+#[derive(Clone)]
+pub struct Setting {
+    pub value: String,
+    /// The place for messages, such as a [line of a file](TextFile::line).
+    pub source: String,
+}
 
 pub struct TextFile<'a> {
     /// The name for this kind of file in error messages, such as "password file".
@@ -14,6 +33,9 @@ pub struct TextFile<'a> {
 
 impl TextFile<'_> {
     /// Reads and decodes the file. Removes any byte order mark, and converts all line endings to `\n`.
+    ///
+    /// Invalid bytes are not an error, because they may be in a comment. The caller must check the values that it uses
+    /// with [`is_garbled`].
     pub fn read(&self) -> Result<String, Failure> {
         // If the user gave a URL instead of a path, don't quote it in the message, because it may contain a password.
         if self.path.to_string_lossy().contains("://") && !self.path.exists() {
@@ -22,14 +44,20 @@ impl TextFile<'_> {
                 self.kind
             )));
         }
-        let bytes = fs::read(self.path).map_err(|error| self.invalid(error))?;
-        let encoding = if str::from_utf8(&bytes).is_ok() { UTF_8 } else { WINDOWS_1252 };
-        // If the file begins with a byte order mark, `decode` follows that mark and ignores `encoding`.
-        let (text, _, is_malformed) = encoding.decode(&bytes);
-        if is_malformed || text.contains('\0') {
-            return Err(self.invalid("its encoding is unknown; save it as UTF-8"));
+        let mut bytes = Vec::new();
+        File::open(self.path)
+            .and_then(|file| file.take(MAX_BYTES as u64 + 1).read_to_end(&mut bytes))
+            .map_err(|error| self.invalid(error))?;
+        if bytes.len() > MAX_BYTES {
+            return Err(self.invalid(format!("it is larger than {MAX_MIB} MiB; check that this is the right file")));
         }
-        Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
+        // `decode` follows a byte order mark, so it also reads UTF-16.
+        let (text, ..) = UTF_8.decode(&bytes);
+        if text.contains('\0') {
+            return Err(self.invalid("it contains a NUL character; save it as UTF-8"));
+        }
+        // A later line begins with a byte order mark if somebody has concatenated two files.
+        Ok(text.replace("\r\n", "\n").replace('\r', "\n").replace("\n\u{feff}", "\n"))
     }
 
     /// Names this file and the line `number`, for use in a message.

@@ -15,8 +15,10 @@ use super::{
     option_file::ClientOptions,
     password::Passwords,
     system,
+    text_file::Setting,
     tls::{Mode, Tls},
 };
+use crate::failure::Failure;
 use crate::values::{duration, warn_about_unit_m};
 
 /// The TCP keepalive time. Without keepalive, a run that waits for a lock would not notice that the server's host has
@@ -45,6 +47,8 @@ pub struct Address {
     pub(super) connect_timeout: Duration,
     /// The record of accepted and refused passwords, which all clones of this address share.
     passwords: Arc<Mutex<Passwords>>,
+    /// Where the user has given the password, if there is one.
+    pub(super) password_source: Option<String>,
     /// The server's name in messages: `host:port` or the path of the socket. It contains neither the user nor the
     /// password.
     pub display_name: String,
@@ -56,9 +60,9 @@ pub struct Address {
 impl Address {
     /// Builds an address from `url`, and takes the settings that the URL leaves out from `defaults`. Error messages
     /// never contain the password.
-    pub(super) fn new(url: Option<&str>, defaults: &ClientOptions) -> Result<Self, String> {
-        let has_url = url.is_some();
-        let mut url = parse(url.unwrap_or("mysql://localhost"))?;
+    pub(super) fn new(url: Option<&Setting>, defaults: &ClientOptions) -> Result<Self, String> {
+        let (given_url, has_url) = (url, url.is_some());
+        let mut url = parse(url.map_or("mysql://localhost", |url| &url.value))?;
         let mut parameters: BTreeMap<_, _> = url.query_pairs().into_owned().collect();
         parameters.retain(|name, _| !IGNORED.contains(&name.as_str()));
         let mut take = |name: &str| parameters.remove(name).or_else(|| parameters.remove(&name.replace('_', "-")));
@@ -103,7 +107,27 @@ impl Address {
             // `diesel-async` sets the next two options in the same way on the connections that it opens.
             .stmt_cache_size(0)
             .client_found_rows(true);
-        Ok(Self { opts, tls, connect_timeout, passwords: Arc::default(), display_name, bypassed_host })
+        let with_password = given_url.filter(|_| url_opts.pass().is_some()).or(defaults.setting("password"));
+        let password_source = with_password.map(|setting| setting.source.clone());
+        Ok(Self { opts, tls, connect_timeout, passwords: Arc::default(), password_source, display_name, bypassed_host })
+    }
+
+    /// Fails if this address uses a value from `defaults` that could not be decoded.
+    pub(super) fn refuse_garbled(&self, defaults: &ClientOptions) -> Result<(), Failure> {
+        let opts = Opts::from(self.opts.clone());
+        let [ca, cert, key] =
+            [&self.tls.ca, &self.tls.cert, &self.tls.key].map(|file| opts.ssl_opts().and(file.as_deref()));
+        defaults.refuse_garbled(&[
+            ("host", Some(opts.ip_or_hostname())),
+            ("socket", opts.socket()),
+            ("protocol", defaults.get("protocol")),
+            ("user", opts.user()),
+            ("password", opts.pass()),
+            ("database", opts.db_name()),
+            ("ssl_ca", ca),
+            ("ssl_cert", cert),
+            ("ssl_key", key),
+        ])
     }
 
     pub fn database(&self) -> Option<String> {
@@ -115,9 +139,11 @@ impl Address {
     }
 
     /// Replaces the password with `password`. If `password` is `None`, the address keeps the password that it has.
-    pub(super) fn with_password_override(self, password: Option<String>) -> Self {
+    pub(super) fn with_password_override(self, password: Option<Setting>) -> Self {
         match password {
-            Some(password) => Self { opts: self.opts.pass(Some(password)), ..self },
+            Some(Setting { value, source }) => {
+                Self { opts: self.opts.pass(Some(value)), password_source: Some(source), ..self }
+            }
             None => self,
         }
     }

@@ -1,0 +1,34 @@
+//! Works out which variables a line of an env file was meant to set, although the line can't be parsed.
+
+const COMMENT_MARKERS: [&str; 7] = ["#", ";", "//", "--", "::", "REM ", "rem "];
+
+/// Returns the names that `line` assigns in some syntax, such as `A=1 ; note`, `A: 1`, `set A=1` or `A=1 B=2`. A name
+/// that the line only mentions, as in `HELP=please set A=1`, does not count.
+pub fn assigned_names(line: &str) -> Vec<&str> {
+    let line = line.trim();
+    if COMMENT_MARKERS.iter().any(|marker| line.starts_with(marker)) {
+        return Vec::new();
+    }
+    let line = line.split_once(" #").map_or(line, |(code, _)| code);
+    let line = line.strip_prefix("export ").unwrap_or(line).trim();
+    // A name that stands alone sets nothing. Docker takes its value from the environment, as we do.
+    let first_word = line.split_once(is_separator).map(|(word, _)| word);
+
+    // Each of these parts comes before a `=`, so its last word may be a name.
+    let mut parts = line.rsplit_once('=').into_iter().flat_map(|(before, _)| before.split('='));
+    let first_part = parts.next();
+    // A shell reads further assignments as long as each value is directly followed by the next name.
+    let further_parts = parts.take_while(|part| part.split_whitespace().filter(|word| *word != "export").count() == 2);
+    let names = first_part.into_iter().chain(further_parts).filter_map(last_word);
+    first_word.into_iter().chain(names).filter(|name| !name.is_empty()).collect()
+}
+
+/// Returns the word at the end of `text`, ignoring quotes and the first character of operators such as `+=`.
+fn last_word(text: &str) -> Option<&str> {
+    text.trim_end_matches(|c: char| c.is_whitespace() || "\"'+?:".contains(c)).rsplit(is_separator).next()
+}
+
+/// `$` is not a separator, because `$A` reads a variable and does not set it.
+fn is_separator(c: char) -> bool {
+    !c.is_alphanumeric() && !"_.-$".contains(c)
+}
