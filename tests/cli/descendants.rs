@@ -298,15 +298,56 @@ fn usr1_usr2_alrm_and_winch_are_forwarded_to_the_command_but_not_to_its_children
 }
 
 #[test]
-fn a_background_process_keeps_running_after_the_command_exits_by_itself() {
-    for status in [0, 3] {
-        let name = unique_name("daemon");
-        let (mut program, step) = start(&name, &["--grace", "0", "-c", &format!("./step & exit {status}")]);
-        assert_eq!(program.status(), status);
-        assert_free(&name);
-        assert!(is_running(step));
-        kill_process(step, Signal::KILL).unwrap();
+fn a_background_process_keeps_running_after_the_command_succeeds() {
+    let name = unique_name("daemon");
+    let (mut program, step) = start(&name, &["--grace", "0", "-c", "./step & exit 0"]);
+    assert_eq!(program.status(), 0);
+    assert_free(&name);
+    assert!(is_running(step));
+    kill_process(step, Signal::KILL).unwrap();
+}
+
+#[test]
+fn the_workers_of_a_failed_script_are_stopped_before_the_release() {
+    let worker = "exec 3<&0; ./step <&3 & read line";
+    for (wrapper, script, status) in [
+        ("env", format!("{worker}; exit 3"), 3),
+        ("setsid", format!("set -e; {worker}; false; wait"), 1),
+        ("env", format!("sh -c '{worker}; kill -9 $$'; exit"), 128 + 9),
+    ] {
+        let name = unique_name("failed");
+        let command = tool(&["run", &name, "--grace", "1h", wrapper, "sh", "-c", &script]);
+        let (mut terminal, mut program) = Terminal::start(&command);
+        let step = pid(&program, "step");
+        terminal.type_in("\n");
+        program.stdout.wait_for("step cleans up");
+        assert_still_held(&name);
+        terminal.type_in("\n");
+        assert_eq!((program.status(), is_running(step)), (status, false), "{script}");
     }
+}
+
+#[test]
+fn after_a_failure_a_worker_that_ignores_sigterm_is_killed_and_a_detached_daemon_is_spared() {
+    // The command substitution ends only once the daemon has its own session.
+    let script = r#"echo "daemon=$(setsid -f sh -c 'echo $$; exec sleep 240 >/dev/null');"
+                    trap '' TERM; sleep 240 & echo "worker=$!;"; exit 3"#;
+    let mut program = Program::start(&mut tool(&["run", &unique_name("deaf"), "--grace", "0.1", "-c", script]));
+    let [daemon, worker] = ["daemon", "worker"].map(|label| pid(&program, label));
+    let outcome = (program.status(), is_running(worker), is_running(daemon));
+    kill_process(daemon, Signal::KILL).unwrap();
+    assert_eq!(outcome, (3, false, true));
+}
+
+#[test]
+fn the_command_dies_if_the_launcher_and_the_supervisor_are_both_killed() {
+    let script = r#"trap '' HUP TERM; echo "supervisor=$PPID; job=$$;"; exec cat"#;
+    let mut program = Program::start(&mut tool(&["run", &unique_name("both"), "-c", script]));
+    let [supervisor, job] = ["supervisor", "job"].map(|label| pid(&program, label));
+    program.signal(Signal::KILL);
+    program.status();
+    kill_process(supervisor, Signal::KILL).unwrap();
+    wait_until("the command to die", || !is_running(job));
 }
 
 #[test]

@@ -39,6 +39,7 @@ fn with_a_free_lock_command_lines_give_the_same_status_and_output_as_with_flock(
         "flock -F -o $LOCK true",
         "flock $LOCK -c",
         "flock $LOCK -c true more",
+        "flock $LOCK -c echo --verbose",
         "flock $LOCK",
     ];
     assert_same_as_flock(None, &lines);
@@ -74,12 +75,4 @@ fn options_may_follow_the_name_and_file_descriptors_are_refused() {
     {
         assert_eq!(finish(tool(arguments)).status, 64, "{arguments:?}");
     }
-}
-
-#[test]
-fn options_after_an_unquoted_script_are_the_programs_own() {
-    let ran = finish(tool(&["run", &unique_name("unquoted"), "-c", "echo", "--verbose"]));
-    assert_eq!((ran.status, &*ran.stdout), (0, "\n"));
-    assert!(ran.stderr.contains("getting lock took"), "{}", ran.stderr);
-    assert_eq!(finish(shell("flock /dev/null -c echo --verbose")).status, 64);
 }

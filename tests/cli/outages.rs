@@ -145,7 +145,7 @@ fn if_the_end_of_a_job_is_not_confirmed_only_a_success_is_advised_to_be_recorded
 }
 
 #[test]
-fn a_read_only_server_causes_a_warning_or_is_refused_with_require_writable() {
+fn a_read_only_server_counts_as_down_unless_it_is_allowed() {
     let server = private_server();
     let set_read_only = |value: u8| connect_to(&server).batch_execute(&format!("SET GLOBAL read_only = {value}"));
     let start = |options: &str| {
@@ -153,21 +153,26 @@ fn a_read_only_server_causes_a_warning_or_is_refused_with_require_writable() {
         Program::start(shell(&line).env("DATABASE_URL", server.url()))
     };
     set_read_only(1).unwrap();
-    for (options, status, stdout) in [("-q", 0, "ran\n"), ("-E0 --require-writable", 69, "")] {
-        let ended = start(options).finish();
-        assert_eq!((ended.status, &*ended.stdout), (status, stdout));
-        assert_one_message(&ended.stderr, "is read-only");
+    for options in ["-E0", "-q --shared", "--allow-read-only --require-writable"] {
+        let refused = start(options).finish();
+        assert_eq!((refused.status, &*refused.stdout), (69, ""));
+        assert_one_message(&refused.stderr, "is read-only");
+        assert_one_message(&refused.stderr, "--allow-read-only");
     }
-    let mut active = start("--require-writable -w 1h --verbose");
+    let allowed = start("--allow-read-only").finish();
+    assert_eq!((allowed.status, &*allowed.stdout, &*allowed.stderr), (0, "ran\n", ""));
+    let mut active = start("-w 1h --verbose");
     active.stderr.wait_for("retrying");
     set_read_only(0).unwrap();
     active.stdout.wait_for("ran");
 
-    let mut standby = start("--require-writable");
+    let mut standby = start("");
     testkit::clusters::wait_until_waiting_on(&server);
     set_read_only(1).unwrap();
     assert_eq!([active.status(), standby.status()], [76, 69]);
-    assert_eq!(standby.finish().stdout, "");
+    let refused = standby.finish();
+    assert_eq!(refused.stdout, "");
+    assert_one_message(&refused.stderr, "--allow-read-only");
 }
 
 #[test]
@@ -193,7 +198,7 @@ fn runs_and_leaders_work_on_a_server_without_innodb() {
     }
     let server = start(WITHOUT_INNODB);
     assert_eq!(finish(tool_at(server.url(), &["init", "--apply"])).status, 0);
-    for option in ["-x", "--require-writable", "--once-for=v1"] {
+    for option in ["-x", "--once-for=v1"] {
         let ran = finish(tool_at(server.url(), &["run", "x", option, "echo", "ran"]));
         assert_eq!((ran.status, &*ran.stdout, &*ran.stderr), (0, "ran\n", ""), "{option}");
     }
@@ -264,8 +269,7 @@ mod slow {
         let log = tempfile::NamedTempFile::new().unwrap();
         let file = format!("--slow-query-log-file={}", log.path().display());
         let server = start(&["--slow-query-log", &file, "--log-queries-not-using-indexes", "--long-query-time=3600"]);
-        let run =
-            Program::start(&mut tool_at(server.url(), &["run", "x", "--require-writable", "-c", "echo ran; exec cat"]));
+        let run = Program::start(&mut tool_at(server.url(), &["run", "x", "-c", "echo ran; exec cat"]));
         run.stdout.wait_for("ran");
         let url = server.url().to_owned();
         let election = LeaderElection::new("y", move || DbConnection::establish(&url)).unwrap();
@@ -357,8 +361,7 @@ mod slow {
             let url = proxy.url().replace("/test", &format!("/{}", job.0.name));
             job.start_running(&format!("--url {url} --idle-limit 10m {options}"))
         };
-        let mut runs =
-            [start(&jobs[0], "--once-for v1"), start(&jobs[1], "--require-writable"), start(&jobs[2], "--shared")];
+        let mut runs = [start(&jobs[0], "--once-for v1"), start(&jobs[1], ""), start(&jobs[2], "--shared")];
         proxy.partition();
         runs[0].close_input();
         sleep(Duration::from_secs(20));

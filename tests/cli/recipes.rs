@@ -27,9 +27,6 @@ const MANUAL: &str = include_str!("../../docs/cli.md");
 /// The step that does the work in the backup script of docs/cli.md.
 const DUMP_STEP: &str = r#"/srv/shop/dump | gzip >"$new""#;
 
-/// The exit status after the backup script's `ERR` trap has killed the script with SIGVTALRM.
-const KILLED_BY_TRAP: i32 = 154;
-
 /// Finds the line of docs/cli.md that begins with `prefix`, and returns the rest of that line together with a temporary
 /// folder. The folder replaces `/srv/shop` in the line. It contains a link named `program`, which points to the test
 /// script `script`.
@@ -103,8 +100,8 @@ impl BackupHosts {
     /// Changes the crontab line as docs/cli.md advises for certain days.
     fn use_date_as_key(&mut self) {
         let line = MANUAL.lines().find_map(|line| line.strip_prefix("*/10 2-23 * * 1-5 ")).expect("a line");
-        let options = line.find("--require-writable").unwrap()..line.find(" --max-time").unwrap();
-        self.replace_options("--require-writable", "--max-time", &line[options]);
+        let options = line.find("-n -E 0").unwrap()..line.find(" --max-time").unwrap();
+        self.replace_options("-n -E 0", "--max-time", &line[options]);
     }
 
     /// Replaces the options from `first` up to, but not including, `next`.
@@ -171,14 +168,14 @@ fn a_failed_dump_in_the_backup_script_keeps_the_old_backup_and_is_retried() {
     hosts.assert_call("ROWS=new", 0, "ping\n", "new");
 }
 
-/// Starts the crontab line on one host, and kills its dump, which has forked a worker. Asserts that the run fails with
-/// `status`, and that the worker does not outlive the run.
+/// Starts the crontab line on one host, and kills its dump, which has forked a worker. Asserts that the run fails,
+/// and that the worker does not outlive the run.
 #[track_caller]
-fn assert_killed_dump_leaves_no_worker(hosts: &BackupHosts, status: i32) {
+fn assert_killed_dump_leaves_no_worker(hosts: &BackupHosts) {
     let mut host = hosts.start("DUMP_FORKS=1");
     let worker = pid(&host, "worker");
     kill_process(pid(&host, "dump"), Signal::KILL).unwrap();
-    assert_eq!((host.status(), kill_if_running(worker)), (status, false), "{}", host.stderr);
+    assert_eq!((host.status(), kill_if_running(worker)), (128 + 9, false), "{}", host.stderr);
 }
 
 /// Returns whether the process was still running.
@@ -188,16 +185,14 @@ fn kill_if_running(process: Pid) -> bool {
 
 #[test]
 fn the_worker_of_a_killed_step_in_the_backup_script_is_stopped_before_the_retry() {
-    for step in [DUMP_STEP, &format!("set -E; back_up() {{ {DUMP_STEP}; }}; back_up")] {
-        let mut hosts = BackupHosts::with_step(step);
-        hosts.line += " 3>&1";
-        hosts.assert_call("ROWS=old", 0, "ping\n", "old");
-        hosts.let_minutes_pass(24 * 60);
-        assert_killed_dump_leaves_no_worker(&hosts, KILLED_BY_TRAP);
-        hosts.assert_call("ROWS=early", 0, "", "old");
-        hosts.let_minutes_pass(10);
-        hosts.assert_call("ROWS=new", 0, "ping\n", "new");
-    }
+    let mut hosts = BackupHosts::new();
+    hosts.line += " 3>&1";
+    hosts.assert_call("ROWS=old", 0, "ping\n", "old");
+    hosts.let_minutes_pass(24 * 60);
+    assert_killed_dump_leaves_no_worker(&hosts);
+    hosts.assert_call("ROWS=early", 0, "", "old");
+    hosts.let_minutes_pass(10);
+    hosts.assert_call("ROWS=new", 0, "ping\n", "new");
 }
 
 #[test]
@@ -205,57 +200,8 @@ fn the_worker_of_a_killed_step_is_stopped_if_the_backup_script_also_has_the_guid
     let step = MANUAL.split('`').find(|code| code.starts_with("trap ") && code.contains("./step")).expect("a trap");
     let mut hosts = BackupHosts::with_step(&step.replace("./step", "/srv/shop/dump"));
     hosts.line += " 3>&1";
-    assert_killed_dump_leaves_no_worker(&hosts, KILLED_BY_TRAP);
+    assert_killed_dump_leaves_no_worker(&hosts);
     assert_eq!(fs::read_dir(hosts.folder.path().join("backups")).unwrap().count(), 0, "a temporary file is left");
-}
-
-#[test]
-fn the_worker_of_a_killed_step_in_a_subshell_is_stopped_if_the_backup_script_traps_term() {
-    let mut hosts = BackupHosts::with_step(&format!("set -E; trap 'exit 1' TERM; ({DUMP_STEP}; true)"));
-    hosts.line += " 3>&1";
-    assert_killed_dump_leaves_no_worker(&hosts, KILLED_BY_TRAP);
-}
-
-#[test]
-fn the_exit_trap_of_the_backup_script_sees_a_failure_after_a_killed_step() {
-    let hosts = BackupHosts::with_step("trap 'echo status $?' EXIT; sh -c 'kill -9 $$'");
-    let ended = hosts.start("").finish();
-    assert_eq!((ended.status, &*ended.stdout), (KILLED_BY_TRAP, "status 1\n"), "{}", ended.stderr);
-}
-
-#[test]
-fn the_exit_trap_of_the_backup_script_can_see_a_success_if_the_script_itself_gets_term() {
-    let hosts = BackupHosts::with_step("trap 'echo status $?' EXIT; sh -c 'kill $PPID'");
-    let ended = hosts.start("").finish();
-    assert_eq!((ended.status, &*ended.stdout), (128 + 15, "status 0\n"), "{}", ended.stderr);
-}
-
-#[test]
-fn an_exit_trap_that_waits_for_a_killed_process_finishes_only_if_it_discards_the_status() {
-    let advised = MANUAL.split('`').find(|code| code.starts_with("wait ")).expect("a wait");
-    for (wait, expected) in [(advised, (0, "ping\ncleaned\n")), ("wait $pid", (KILLED_BY_TRAP, "ping\n"))] {
-        let step = format!("sh -c 'kill $$' & pid=$!; trap 'set +e; {wait}; echo cleaned' EXIT");
-        let hosts = BackupHosts::with_step(&step);
-        let ended = hosts.start("").finish();
-        assert_eq!((ended.status, &*ended.stdout), expected, "{}", ended.stderr);
-    }
-}
-
-/// ssh fails with 255, git with 128 or 129, and `read -t` with 142. The statuses in `killed` stand for SIGQUIT,
-/// SIGTRAP, SIGKILL, SIGSEGV, SIGTERM, SIGXCPU, SIGXFSZ and SIGSYS, and include both ends of the trap's ranges.
-#[test]
-fn the_backup_script_stops_its_daemon_after_a_killed_step_but_not_after_an_ordinary_failure() {
-    // The command substitution ends only once the daemon has its own session.
-    let start_daemon = r#"echo "daemon=$(setsid -f sh -c 'echo $$; exec sleep 600 >/dev/null');""#;
-    let hosts = BackupHosts::with_step(&format!("{start_daemon}\n{DUMP_STEP}"));
-    let killed = [131, 133, 137, 139, 143, 152, 153, 159];
-    for status in [255, 128, 129, 130, 142].into_iter().chain(killed) {
-        let mut host = hosts.start(&format!("DUMP_STATUS={status}"));
-        let daemon = pid(&host, "daemon");
-        let expected = if killed.contains(&status) { (KILLED_BY_TRAP, false) } else { (status, true) };
-        assert_eq!((host.status(), kill_if_running(daemon)), expected, "{status}: {}", host.stderr);
-        hosts.let_minutes_pass(24 * 60);
-    }
 }
 
 #[test]
@@ -265,16 +211,6 @@ fn a_killed_steps_worker_that_keeps_a_pipe_open_is_awaited_until_max_time() {
     // The worker also keeps standard error open, so `finish` returns only if the worker was stopped.
     let ended = hosts.start("").finish();
     assert_eq!((ended.status, &*ended.stdout), (124, ""), "{}", ended.stderr);
-}
-
-#[test]
-fn the_worker_of_a_killed_step_is_stopped_if_sh_starts_the_step_with_exec() {
-    let mut hosts = BackupHosts::new();
-    let (without_command, _) = hosts.line.rsplit_once(' ').unwrap();
-    hosts.line = format!("{without_command} -c 'cd backups && exec ../dump' 3>&1");
-    assert_killed_dump_leaves_no_worker(&hosts, 128 + 9);
-    hosts.let_minutes_pass(10);
-    assert_eq!(hosts.call("ROWS=new").stdout, "new");
 }
 
 #[test]

@@ -195,7 +195,7 @@ fn done_exit_code_distinguishes_a_finished_job_from_a_failed_or_running_one() {
 
 #[test]
 fn a_period_of_months_or_years_gets_a_warning() {
-    for period in ["1month", "5M", "1y"] {
+    for period in ["1month", "5months", "1y"] {
         assert_one_message(&Job::new().assert_run(&format!("--once-per {period} echo ran"), 0, "ran"), "the calendar");
     }
     assert_eq!(Job::new().assert_run("--once-per 30d echo ran", 0, "ran"), "");

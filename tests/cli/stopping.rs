@@ -1,12 +1,14 @@
 //! Tests that a command under `named-lock run` reacts to signals as it would without the wrapper. Also tests what
 //! happens to the processes that the command leaves behind.
 
-use rustix::process::{Signal, kill_process};
-use testkit::{common::*, database::database, program::Program};
+use rustix::process::{Pid, Signal, getpgid, kill_process, kill_process_group};
+use testkit::{common::*, program::Program};
 
 use crate::{
     descendants::{assert_still_held, is_running, pid},
     fixture::*,
+    run_as_job::Job,
+    terminal::Terminal,
 };
 
 /// Runs the shell command `line` twice. `$LOCK` is empty the first time, and expands to `named-lock run` the second
@@ -91,24 +93,41 @@ fn leftover_processes_are_killed_after_the_grace_period() {
     assert_eq!(ended.stderr.matches("sent SIGKILL").count(), 1, "{ended:?}");
 }
 
+/// Starts a job on its own terminal, and waits until `script` is ready. Also returns the run's process group.
+fn start_job(job: &Job, script: &str) -> (Terminal, Program, Pid) {
+    let mut command = tool_at(&job.0.url, &["run", &job.0.name, "--once-per", "36500d", "bash", "-c"]);
+    let (terminal, program) =
+        Terminal::start(command.arg(format!("{script}; echo \"job=$$;\"; until read -t 0.05; do :; done")));
+    let group = getpgid(Some(pid(&program, "job"))).unwrap();
+    (terminal, program, group)
+}
+
 #[test]
-fn a_stopped_job_is_a_success_only_if_its_work_has_finished() {
-    for (script, status, stdout, state) in [
-        ("trap : EXIT TERM; (echo ready; sleep 1; echo step); echo done", 0, "ready\nstep\ndone\n", "succeeded"),
-        // The trap calls `exit` instead of relying on an interrupted `wait`, because the signal may arrive before
-        // `wait` has begun.
-        ("trap 'echo done; exit 0' TERM; (echo ready; sleep 240) & wait", 128 + 15, "ready\ndone\n", "failed"),
-    ] {
-        let database = database();
-        init(&database, &["--jobs"]);
-        let arguments = ["run", &database.name, "--once-per", "100y", "-c", script];
-        let mut program = Program::start(&mut tool_at(&database.url, &arguments));
-        program.stdout.wait_for("ready");
-        terminate(&program);
-        let ended = program.finish();
-        assert_eq!((ended.status, &*ended.stdout), (status, stdout), "{script}");
-        assert!(finish(tool_at(&database.url, &["jobs"])).stdout.contains(state), "{script}");
+fn a_job_that_was_told_to_stop_is_retried_even_if_it_exits_with_0() {
+    type Stop = fn(&mut Terminal, Pid);
+    let stops: [(Stop, i32); 3] = [
+        (|_, launcher| kill_process(launcher, Signal::TERM).unwrap(), 128 + 15),
+        (|_, group| kill_process_group(group, Signal::TERM).unwrap(), 128 + 15),
+        (|terminal, _| terminal.type_in("\x03"), 128 + 2),
+    ];
+    let job = Job::new();
+    for (stop, status) in stops {
+        let (mut terminal, mut program, group) = start_job(&job, "trap 'exit 0' INT TERM");
+        stop(&mut terminal, group);
+        assert_eq!(program.status(), status, "{}", program.stdout);
+        program.stdout.wait_for("counts as unfinished");
+        assert_eq!(job.start("jobs", "--success-within 1d").status(), 2);
     }
+    job.assert_run("--once-per 36500d printenv NAMED_LOCK_ATTEMPT", 0, "4");
+}
+
+#[test]
+fn a_job_that_continues_after_sighup_or_sigusr1_succeeds() {
+    let job = Job::new();
+    let (_terminal, mut program, launcher) = start_job(&job, "trap : USR1; trap 'sleep 2; exit 0' HUP");
+    [Signal::USR1, Signal::HUP].into_iter().for_each(|signal| kill_process(launcher, signal).unwrap());
+    assert_eq!(program.status(), 0, "{}", program.stdout);
+    job.assert_run("--once-per 36500d echo ran", 75, "");
 }
 
 #[test]
@@ -153,10 +172,4 @@ fn the_child_of_a_leftover_script_gets_sigterm_in_time_for_the_script_to_clean_u
     program.stdout.wait_for("ready");
     terminate(&program);
     assert_eq!(program.finish().stdout, "ready\ncleaned up\n");
-}
-
-#[test]
-fn a_background_step_outlives_a_script_that_fails() {
-    let line = "exec $LOCK sh -ec 'echo ready; (sleep 2; echo step) & false; wait'";
-    assert_bare_and_wrapped(line, |_| (), 1, "ready\nstep\n");
 }

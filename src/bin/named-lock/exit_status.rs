@@ -4,7 +4,7 @@
 //! follow the convention of monitoring plugins. The statuses that describe the user's command follow the convention of
 //! shells.
 
-use rustix::process::WaitStatus;
+use rustix::process::{Signal, WaitStatus};
 
 pub const OK: u8 = 0;
 /// The subcommand found that the lock is not held, or `break` did not kill the holder.
@@ -24,8 +24,6 @@ pub const LOST: u8 = 76;
 pub const TIMED_OUT: u8 = 124;
 pub const NOT_EXECUTABLE: u8 = 126;
 pub const NOT_FOUND: u8 = 127;
-/// The status that a shell reports for a command that SIGTERM has killed.
-pub const TERMINATED: u8 = 143;
 
 // Monitoring plugins exit with 0 for OK, 1 for a warning, 2 for a critical problem, and 3 if the check itself failed.
 pub const WARNING: u8 = 1;
@@ -35,6 +33,11 @@ pub const UNKNOWN: u8 = 3;
 /// Returns the status of a process that has ended, as a shell reports it.
 pub fn from_wait_status(status: WaitStatus) -> u8 {
     status.exit_status().or_else(|| Some(128 + status.terminating_signal()?)).map_or(u8::MAX, |status| status as u8)
+}
+
+/// Returns the status that a shell reports for a process that `signal` has killed.
+pub fn from_signal(signal: Signal) -> u8 {
+    128 + signal.as_raw() as u8
 }
 
 pub const PROGRAM_HELP: &str = "\
@@ -50,7 +53,7 @@ pub const RUN_HELP: &str = "\
 Exit status: the command's own status, 128 + N if signal N killed the command, or one of these:
   64  not run: the command line is wrong, or names no server
   69  not run: the server can't be reached, refused the login or a query, interrupted the wait,
-      or is read-only (--require-writable)
+      or is read-only (see --allow-read-only)
   75  not run: the lock was not free in time, or the job is not due
       (--conflict-exit-code, --done-exit-code)
   76  has run, but the lock was lost (another run may have overlapped), or a job's success was
@@ -58,8 +61,8 @@ Exit status: the command's own status, 128 + N if signal N killed the command, o
  124  the command was stopped after --max-time
  126  the command can't be executed
  127  the command was not found
- 143  SIGTERM killed the command, or the command exited with 0 after a signal to stop, but left
-      processes running that had to be terminated";
+ 143  SIGTERM killed the command. Or the command exited with 0 after a signal to stop, but left
+      processes running that had to be terminated, or is a job (128 + N after signal N)";
 
 pub const DOCTOR_HELP: &str = "\
 Exit status, in the convention of monitoring plugins:

@@ -1,6 +1,8 @@
 //! The definition of the command line. The `///` comments on clap's types and fields are the text of `--help`.
 
-use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
+use std::{env, ffi::OsString};
+
+use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 use diesel_named_lock::LockName;
 
@@ -10,9 +12,9 @@ use crate::{
     holder::HolderOptions,
     jobs::JobsOptions,
     make_due::MakeDueOptions,
-    run::{RunOptions, has_launcher},
+    run::{RunOptions, exec_if_starter, unquoted_script},
     server::{Credentials, Node, ServerOptions, nodes},
-    values::{positional_name, warn_about_unit_m},
+    values::positional_name,
 };
 
 /// Runs commands under named locks of a MySQL or MariaDB server, and inspects those locks
@@ -27,36 +29,21 @@ pub struct NamedLockTool {
 }
 
 impl NamedLockTool {
-    /// Parses the command line, and warns about durations that have the unit `M`.
+    /// Parses the command line. Does not return if `run` has started this process in order to execute its command.
     pub fn from_command_line() -> Result<Self, clap::Error> {
-        let matches = Self::command().try_get_matches()?;
-        let rewritten = match Self::from_arg_matches(&matches)?.action {
+        exec_if_starter();
+        let tool = Self::from_arguments(&env::args_os().collect::<Vec<_>>())?;
+        let rewritten = match &tool.action {
             Action::Run(run) => run.with_name_as_option()?,
             _ => None,
         };
-        let matches = rewritten.map_or(Ok(matches), |arguments| Self::command().try_get_matches_from(arguments))?;
-        let tool = Self::from_arg_matches(&matches)?;
-        // The launcher of a run has the same command line as its supervisor, and has already printed the warnings.
-        if !has_launcher() {
-            tool.warn_about_durations(&matches);
-        }
-        Ok(tool)
+        rewritten.map_or(Ok(tool), |arguments| Self::from_arguments(&arguments))
     }
 
-    /// Checks the unit of each option whose value is a `TIME`. The options' parsers can't print the warning, because
-    /// the command line may be parsed twice.
-    fn warn_about_durations(&self, matches: &ArgMatches) {
-        let Some((name, matches)) = matches.subcommand() else { return };
-        let has_calendar_warning = matches!(&self.action, Action::Run(run) if run.job.calendar_period().is_some());
-        for option in Self::command().find_subcommand(name).into_iter().flat_map(clap::Command::get_arguments) {
-            let is_duration = option.get_value_names().is_some_and(|names| names == ["TIME"]);
-            if !is_duration || (has_calendar_warning && option.get_id() == "once_per") {
-                continue;
-            }
-            for text in matches.get_raw(option.get_id().as_str()).into_iter().flatten() {
-                warn_about_unit_m(&format!("--{}", option.get_long().unwrap_or_default()), &text.to_string_lossy());
-            }
-        }
+    fn from_arguments(arguments: &[OsString]) -> Result<Self, clap::Error> {
+        let matches = Self::command().try_get_matches_from(arguments);
+        unquoted_script::check(matches.as_ref(), Self::command, arguments)?;
+        Self::from_arg_matches(&matches?)
     }
 }
 

@@ -26,8 +26,22 @@ pub fn positional_name(text: &str) -> Result<LockName, String> {
     lock_name(text)
 }
 
+/// Parses the key of a job. Rejects a substitution that is still literal, because the job would run only once with such
+/// a constant key.
+pub fn key(text: &str) -> Result<String, String> {
+    if ["$(", "${", "`date ", "`date`"].iter().any(|start| text.contains(start)) {
+        let advice = "start named-lock from a shell, and put the key in double quotes";
+        return Err(format!("no shell has expanded this key, so it would be the same at each call: {advice}"));
+    }
+    Ok(text.to_owned())
+}
+
 /// Parses a duration, which is either a number of seconds, as in flock(1), or a time with units, such as `1m 30s`.
+/// Rejects the unit `M`, which is easily mistaken for minutes.
 pub fn duration(text: &str) -> Result<Duration, String> {
+    if has_unit_m(text) {
+        return Err("`M` would mean months: write `m` for minutes, or `months`".to_owned());
+    }
     match text.parse::<f64>() {
         Ok(seconds) => Duration::try_from_secs_f64(seconds).map_err(|_| "must be a non-negative duration".to_owned()),
         Err(_) => humantime::parse_duration(text).map_err(|error| error.to_string()),
@@ -38,9 +52,13 @@ pub fn positive_duration(text: &str) -> Result<Duration, String> {
     Some(duration(text)?).filter(|time| !time.is_zero()).ok_or_else(|| "must be greater than zero".to_owned())
 }
 
+fn has_unit_m(text: &str) -> bool {
+    text.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M")
+}
+
 /// Prints a warning if the duration `text` has the unit `M`, which is easily mistaken for minutes.
 pub fn warn_about_unit_m(option: &str, text: &str) {
-    if text.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M") {
+    if has_unit_m(text) {
         print_stderr(format!(
             "warning: {option} {text} may be longer than you intend (M is months, m is minutes); write `m` or `months`"
         ));

@@ -7,7 +7,7 @@ use std::{
 
 use diesel_async::AsyncMysqlConnection;
 use diesel_named_lock::{
-    GuardError, LockName,
+    GuardError, LockName, NamedLockError,
     nonblocking::{
         NamedLock,
         fence::{self, FenceError},
@@ -51,15 +51,17 @@ pub enum NotRun {
     /// job for that key. This variant is separate from `Skipped`, so that `--conflict-exit-code 0` can't make this
     /// outcome look like a success.
     KeyNotDone(Failure),
-    /// The server is unreachable, or `--require-writable` has rejected a read-only server. Another attempt may succeed.
+    /// The server is unreachable or read-only. Another attempt may succeed.
     Disconnected(Failure),
     /// Any other error. The run ends without another attempt.
     Refused(Failure),
 }
 
-/// The error of a job's run. It keeps the library's error intact, so that the caller can check the variant.
+/// The error of a section or of a job's run. It keeps the library's error intact, so that the caller can check the variant.
 #[derive(Debug, thiserror::Error)]
 enum RunError {
+    #[error(transparent)]
+    Lock(#[from] NamedLockError),
     #[error(transparent)]
     Job(#[from] JobError),
     #[error(transparent)]
@@ -85,8 +87,10 @@ pub async fn attempt(
     wait: Wait,
 ) -> Result<u8, NotRun> {
     let (phase, phases) = watch::channel(Phase::Waiting);
+    // The server counts the idle limit in whole seconds.
+    let idle_limit = Duration::from_secs(options.idle_limit.as_secs());
     let mut attempt =
-        Attempt { options, address, wait, phase: &phase, progress: JoinSet::new(), command_outcome: None };
+        Attempt { options, address, wait, phase: &phase, idle_limit, progress: JoinSet::new(), command_outcome: None };
     let prepared = with_response_limit(attempt.prepare(&mut conn, lock, job)).await.map_err(NotRun::Disconnected)?;
     let (session, lock) = match prepared {
         Ok(prepared) => prepared,
@@ -123,6 +127,8 @@ struct Attempt<'a> {
     address: &'a Address,
     wait: Wait,
     phase: &'a watch::Sender<Phase>,
+    /// The session's idle limit under the lock, which is `--idle-limit` unless the server has a shorter `wait_timeout`.
+    idle_limit: Duration,
     /// The background task that prints who holds the lock while we wait. Dropping the set aborts the task.
     progress: JoinSet<()>,
     /// How the command ended, or `None` if we have not tried to start it.
@@ -133,13 +139,15 @@ impl Attempt<'_> {
     /// Checks and configures the session before the wait. Returns the session's connection id, and the lock that the
     /// session will wait for.
     async fn prepare(
-        &self,
+        &mut self,
         conn: &mut AsyncMysqlConnection,
         lock: &NamedLock,
         job: Option<&SingletonJob>,
     ) -> Result<(u64, NamedLock), Failure> {
         let session = sql::session(conn).await.map_err(Failure::unavailable)?;
+        // The library refuses a read-only server only after the wait, and a run should not queue on such a server.
         self.check_writable(&session)?;
+        self.idle_limit = self.idle_limit.min(session.wait_timeout);
         if session.limits_statements {
             sql::lift_statement_limit(conn).await.map_err(Failure::unavailable)?;
         }
@@ -157,7 +165,10 @@ impl Attempt<'_> {
     async fn with_lock(mut self, conn: AsyncMysqlConnection, lock: &NamedLock) -> Result<u8, NotRun> {
         let mut guard = match self.with_time_limits(lock.clone()).acquire(conn).await.map_err(GuardError::into_parts) {
             Ok(guard) => guard,
-            Err((conn, error)) => return self.conclude(conn, Err(error.into())).await,
+            Err((conn, error)) => {
+                let failure = self.lock_failure(error);
+                return self.conclude(conn, Err(failure)).await;
+            }
         };
         let held = guard.names()[0].clone();
         let result = self.run_excluding_shared(&mut guard, held).await;
@@ -193,6 +204,7 @@ impl Attempt<'_> {
             Ok(JobOutcome::Ran(())) => Ok(()),
             Err(_) if has_command_failed => Ok(()),
             Err(RunError::Work(failure)) => Err(failure),
+            Err(RunError::Lock(error) | RunError::Job(JobError::Lock(error))) => Err(self.lock_failure(error)),
             Err(RunError::Job(error)) => {
                 if matches!(error, JobError::OtherKeyRunning { .. })
                     && let Some(not_run) = job::wait_for_start(&mut conn, &job).await
@@ -219,9 +231,14 @@ impl Attempt<'_> {
         // A run that needs no second lock re-enters `held`, so that the command still runs inside a section. The
         // heartbeat's queries may need to wait for as long as the idle limit allows, and the library permits that only
         // inside a section.
-        let lock =
-            self.options.lock_against_shared_runs().unwrap_or(NamedLock::new(&held)?.reentrant().allow_read_only());
-        self.with_time_limits(lock).run(conn, async move |conn| self.run(conn, held, job::variables(None)).await).await
+        let lock = self.options.lock_against_shared_runs().unwrap_or(NamedLock::new(&held)?.reentrant());
+        let lock = self.with_time_limits(lock);
+        let ran = lock.run(conn, async |conn| Ok::<_, RunError>(self.run(conn, held, job::variables(None)).await?));
+        ran.await.map_err(|error| match error {
+            RunError::Lock(error) => self.lock_failure(error),
+            RunError::Job(error) => error.into(),
+            RunError::Work(failure) => failure,
+        })
     }
 
     /// Runs the command once all locks are held, and stores the result in `self.command_outcome`. That field stays
@@ -233,11 +250,6 @@ impl Attempt<'_> {
         mut variables: Variables,
     ) -> Result<(), Failure> {
         self.progress.shutdown().await;
-        let session = sql::session(conn).await.map_err(Failure::unavailable)?;
-        self.check_writable(&session)?;
-        if session.is_read_only {
-            print_stderr(format!("warning: {}; --require-writable refuses such a server", self.read_only()));
-        }
         if self.options.verbose {
             print_stderr(format!("getting lock took {:.6} seconds", self.wait.start.elapsed().as_secs_f64()));
             print_stderr(format!("executing {}", command::name(&self.options.command())));
@@ -249,8 +261,7 @@ impl Attempt<'_> {
             // because the job would run again if we failed to record its success.
             sql::limit_table_waits(conn, self.options.idle_limit).await.map_err(Failure::unavailable)?;
         }
-        let heartbeat =
-            Heartbeat { options: self.options, phase: self.phase, name: held, idle_limit: session.idle_limit };
+        let heartbeat = Heartbeat { options: self.options, phase: self.phase, name: held, idle_limit: self.idle_limit };
         self.command_outcome = heartbeat.run(conn, &variables).await;
         Ok(())
     }
@@ -297,13 +308,18 @@ impl Attempt<'_> {
     }
 
     fn check_writable(&self, session: &sql::Session) -> Result<(), Failure> {
-        if session.is_read_only && self.options.require_writable { Err(self.read_only()) } else { Ok(()) }
+        if session.is_read_only && !self.options.allow_read_only { Err(self.read_only()) } else { Ok(()) }
+    }
+
+    fn lock_failure(&self, error: NamedLockError) -> Failure {
+        if matches!(error, NamedLockError::ReadOnly { .. }) { self.read_only() } else { error.into() }
     }
 
     fn read_only(&self) -> Failure {
         let (server, name) = (&self.address.display_name, self.options.name());
         Failure::unavailable(format!(
-            "the server at {server} is read-only, so its lock `{name}` excludes no run on the primary"
+            "the server at {server} is read-only, so its lock `{name}` excludes no run on the primary: use \
+             the primary's address, or add --allow-read-only to lock on this server"
         ))
     }
 

@@ -7,7 +7,7 @@
 //! In this module, *session* means a Unix session (see setsid(2)), not a database session. An *orphan* is a descendant
 //! whose parent has ended. A *daemon* is an orphan outside the sessions in which the command did its work.
 
-use rustix::process::{Pid, Signal, getpid, kill_process, test_kill_process};
+use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, test_kill_process, wait};
 
 use super::processes::{Process, own_session, processes};
 
@@ -41,7 +41,8 @@ impl Descendants {
     /// Returns a tracker that ignores the children that this process already has. If a shell starts this program with
     /// `exec`, this process inherits the shell's children.
     pub fn from_now_on() -> Self {
-        Self::except(Self::default().find(&[]))
+        // Reading the list of processes is slow, so skip it if `wait` reports that there is no child.
+        Self::except(if wait(WaitOptions::NOHANG).is_ok() { Self::default().find(&[]) } else { Vec::new() })
     }
 
     /// Returns a tracker that ignores the processes in `excluded` and their descendants.
@@ -63,19 +64,29 @@ impl Descendants {
     /// children that is in a known session. Our children include the orphans that we have adopted.
     pub fn record_work_sessions(&mut self, command: Option<Pid>) {
         let (processes, own) = (processes(), getpid());
-        let children = processes.iter().filter(|it| it.parent == own && self.sessions.contains(&it.session));
+        let children = processes.iter().filter(|it| it.parent == Some(own) && self.sessions.contains(&it.session));
         let work = self.with_descendants(children.map(|it| it.pid).chain(command).collect(), &processes);
         self.sessions.extend(processes.iter().filter(|it| work.contains(&it.pid)).map(|it| it.session));
         self.knows_sessions = true;
         self.remember(&work);
     }
 
+    /// Records the Unix sessions of a command that has exited with an error, unless a signal has recorded them already.
+    pub fn record_sessions_after_failure(&mut self, command: Pid) {
+        if !self.knows_sessions {
+            // If the command has started its own session, that session has the command's id.
+            self.sessions.push(command.as_raw_pid());
+            self.record_work_sessions(None);
+        }
+    }
+
     /// Returns the descendants whose parent has ended, as two lists: the daemons, and all other orphans. Call this
     /// method only after the command has ended. Otherwise the command itself would be listed.
     pub fn daemons_and_other_orphans(&self) -> (Vec<Pid>, Vec<Pid>) {
         let (mut daemons, mut others, own) = (Vec::new(), Vec::new(), getpid());
-        for Process { pid, parent, session } in processes() {
-            if parent == own || (self.remembered.contains(&pid) && !self.remembered.contains(&parent)) {
+        for Process { pid, parent, session, .. } in processes() {
+            let has_remembered_parent = parent.is_some_and(|parent| self.remembered.contains(&parent));
+            if parent == Some(own) || (self.remembered.contains(&pid) && !has_remembered_parent) {
                 let is_daemon = self.knows_sessions && !self.sessions.contains(&session);
                 if is_daemon { daemons.push(pid) } else { others.push(pid) }
             }
@@ -131,7 +142,7 @@ impl Descendants {
         let mut next = 0;
         while let Some(&ancestor) = found.get(next) {
             for Process { pid, parent, .. } in processes {
-                if *parent == ancestor && !found.contains(pid) && !self.excluded.contains(pid) {
+                if *parent == Some(ancestor) && !found.contains(pid) && !self.excluded.contains(pid) {
                     found.push(*pid);
                 }
             }

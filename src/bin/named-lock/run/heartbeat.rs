@@ -92,9 +92,11 @@ impl Heartbeat<'_> {
     }
 
     async fn holds(&self, conn: &mut AsyncMysqlConnection) -> bool {
-        if self.options.require_writable && sql::has_become_read_only(conn).await == Ok(true) {
+        // Skip the test before the command starts, because the library has made it while it acquired the lock.
+        let must_be_writable = !self.options.allow_read_only && *self.phase.borrow() != Phase::Waiting;
+        if must_be_writable && sql::has_become_read_only(conn).await == Ok(true) {
             spawn_print_stderr(
-                "the server has become read-only, so its lock no longer counts (--require-writable)".into(),
+                "the server has become read-only, so its lock no longer counts (see --allow-read-only)".into(),
             );
             return false;
         }

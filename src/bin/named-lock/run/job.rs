@@ -16,7 +16,7 @@ use crate::{
     exit_status,
     failure::Failure,
     output::print_stderr,
-    values::{duration, positive_duration},
+    values::{duration, key, positive_duration},
 };
 
 /// The longest backoff, as a multiple of `--retry-backoff`. This factor allows the backoff to double five times.
@@ -48,7 +48,7 @@ pub struct JobOptions {
 
     /// Skip the command if it has already succeeded for this key, such as a version or a date. If the lock is busy, the
     /// call may take 2 seconds longer than -n or -w allows, in case the holder is just starting the same key
-    #[arg(long, value_name = "KEY", group = "job")]
+    #[arg(long, value_name = "KEY", value_parser = key, group = "job")]
     pub once_for: Option<String>,
 
     /// Use a separate lock for each key of --once-for, so that commands with different keys can run in parallel
@@ -82,14 +82,9 @@ impl JobOptions {
         self.once_per.is_some() || self.once_for.is_some()
     }
 
-    /// Returns the period if it was probably written in months or years. [`Self::build`] warns about such a period.
-    pub fn calendar_period(&self) -> Option<Duration> {
-        self.once_per.filter(|period| is_months_or_years(*period))
-    }
-
     /// Builds the job that the options describe. Returns `None` if neither `--once-per` nor `--once-for` is given.
-    pub fn build(&self, name: &LockName) -> Result<Option<SingletonJob>, Failure> {
-        let job = SingletonJob::new(name)?.allow_read_only();
+    pub fn build(&self, name: &LockName, allows_read_only: bool) -> Result<Option<SingletonJob>, Failure> {
+        let job = SingletonJob::new(name)?;
         let mut job = match (self.once_per, &self.once_for) {
             (Some(period), _) => job.once_per(period).offset(self.offset.unwrap_or_default()),
             (_, Some(key)) if self.lock_per_key => job.once_for(key).lock_per_key(),
@@ -105,11 +100,14 @@ impl JobOptions {
         if self.per_database {
             job = job.per_database();
         }
+        if allows_read_only {
+            job = job.allow_read_only();
+        }
         job.check().map_err(Failure::usage)?;
-        if let Some(period) = self.calendar_period() {
+        if let Some(period) = self.once_per.filter(|period| is_months_or_years(*period)) {
             print_stderr(format!(
-                "warning: --once-per {} is {:.2} days, and does not follow the calendar (M is months, m is minutes); \
-                 to switch to calendar dates without an extra run, see docs/cli.md#calendar-dates in diesel-named-lock",
+                "warning: --once-per {} is {:.2} days, and does not follow the calendar; to switch to calendar dates \
+                 without an extra run, see docs/cli.md#calendar-dates in diesel-named-lock",
                 format_duration(period),
                 period.as_secs_f64() / DAY as f64
             ));

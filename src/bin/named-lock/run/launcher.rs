@@ -6,21 +6,24 @@
 //! command.
 //!
 //! If the launcher is killed, the supervisor keeps the lock until the command ends, as flock(1) does. If the supervisor
-//! is killed, the launcher kills the command.
+//! is killed, the kernel kills the command (see the module `command`), and the launcher kills the command's descendants.
 
 use std::{
     env, io,
     os::unix::process::{CommandExt, parent_id},
-    process::{self, Child, Command},
+    process::{self, Command},
+    thread,
+    time::{Duration, Instant},
 };
 
 use rustix::{
     io::retry_on_intr,
-    process::{Pid, Signal, WaitOptions, kill_process, setsid, wait},
+    process::{Pid, Signal, WaitOptions, WaitStatus, getppid, kill_process, setsid, wait},
 };
 
 use super::{
     descendants::{Descendants, adopt_orphans},
+    processes::process,
     signals::{self, Event, Signals},
 };
 use crate::{exit_status, failure::Failure, output::print_stderr};
@@ -33,6 +36,10 @@ pub const LAUNCHER: &str = "NAMED_LOCK_LAUNCHER";
 /// both the launcher and the supervisor.
 const SUPERVISOR_NAME: &str = "lock-supervisor";
 
+/// How long [`wait_until_detached`] waits at most, and how long it pauses between two checks.
+const DETACH_LIMIT: Duration = Duration::from_secs(10);
+const DETACH_POLL: Duration = Duration::from_micros(500);
+
 /// Runs this process as the launcher or as the supervisor, and returns the exit status of the run. The supervisor calls
 /// `supervise`, and the launcher starts the supervisor and waits for it. On systems other than Linux, this process
 /// calls `supervise` directly.
@@ -40,16 +47,15 @@ pub fn launch(supervise: impl FnOnce() -> Result<u8, Failure>) -> Result<u8, Fai
     adopt_orphans();
     let status = match env::var(LAUNCHER) {
         _ if !cfg!(target_os = "linux") => supervise()?,
-        Ok(launcher) => return attach(&launcher).and_then(|()| supervise()),
+        Ok(launcher) => {
+            let _ = std::fs::write("/proc/self/comm", SUPERVISOR_NAME);
+            // A run that the user kills during the wait for the lock must not start its command later.
+            return die_with_parent(&launcher).and_then(|()| supervise());
+        }
         Err(_) => run_supervisor().map_err(|error| Failure::unavailable(format!("can't start a process: {error}")))?,
     };
     signals::reraise(status);
     Ok(status)
-}
-
-/// Returns whether a launcher has started this process as its supervisor.
-pub fn has_launcher() -> bool {
-    env::var(LAUNCHER).is_ok()
 }
 
 fn run_supervisor() -> io::Result<u8> {
@@ -60,21 +66,21 @@ fn run_supervisor() -> io::Result<u8> {
     let mut command = Command::new(env::current_exe().unwrap_or_else(|_| invoked_as.into()));
     command.arg0(SUPERVISOR_NAME).args(arguments).env(LAUNCHER, process::id().to_string());
     let supervisor = Pid::from_child(&command.spawn()?);
-    signals.for_each(move |event| {
+    // Handle the signals on the main thread, to which the kernel delivers them. Another thread could look for a
+    // duplicate of a signal while the main thread has yet to run the duplicate's handler.
+    let stop = scopeguard::guard(signals.handle(), |signals| signals.close());
+    let waiter = thread::Builder::new().spawn(move || {
+        let _stop = stop;
+        wait_for(supervisor)
+    })?;
+    signals.for_each(None, |event, _| {
         let _ = match event {
             Event::Terminate(signal) | Event::Forward(signal) => kill_process(supervisor, signal),
             Event::KeyboardInterrupt => kill_process(supervisor, signals::KEYBOARD_INTERRUPT),
             Event::Child => Ok(()),
         };
-    })?;
-    // Wait for any child, not just the supervisor. If this process is PID 1 of a container, it must also reap the
-    // orphans of other processes.
-    let status = loop {
-        match retry_on_intr(|| wait(WaitOptions::empty()))? {
-            Some((pid, status)) if pid == supervisor => break status,
-            _ => {}
-        }
-    };
+    });
+    let status = waiter.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
     if let Some(signal) = status.terminating_signal().filter(|signal| !signals::is_caught(*signal)) {
         descendants.signal(&[], Signal::KILL);
         print_stderr(format!("THE LOCK IS LOST: {SUPERVISOR_NAME} died of signal {signal}, so the command was killed"));
@@ -83,32 +89,58 @@ fn run_supervisor() -> io::Result<u8> {
     Ok(exit_status::from_wait_status(status))
 }
 
-/// Sets the supervisor's process name, and arranges for the supervisor to be killed if the launcher dies. Without that
-/// arrangement, a run that the user killed during the wait for the lock could still start its command later. This
-/// function fails if the launcher has already ended.
-fn attach(launcher: &str) -> Result<(), Failure> {
-    let _ = std::fs::write("/proc/self/comm", SUPERVISOR_NAME);
-    #[cfg(target_os = "linux")]
-    let _ = rustix::process::set_parent_process_death_signal(Some(Signal::KILL));
-    match launcher.parse() == Ok(parent_id()) {
-        true => Ok(()),
-        false => Err(Failure::unavailable(format!("process {launcher}, which started this run, has ended"))),
+/// Waits for `supervisor` to end. Also reaps any other child, because PID 1 of a container must reap the orphans of
+/// other processes.
+fn wait_for(supervisor: Pid) -> io::Result<WaitStatus> {
+    loop {
+        match retry_on_intr(|| wait(WaitOptions::empty()))? {
+            Some((pid, status)) if pid == supervisor => return Ok(status),
+            _ => {}
+        }
     }
 }
 
-/// Calls `spawn` to start the command, and detaches the supervisor so that it can outlive the launcher.
+/// Returns the launcher's process id if this process is a supervisor.
+pub fn launcher() -> Option<Pid> {
+    Pid::from_raw(env::var(LAUNCHER).ok()?.parse().ok()?)
+}
+
+/// Arranges for this process to be killed if its parent dies. Fails if the process with the id `parent` has already
+/// ended.
+pub fn die_with_parent(parent: &str) -> Result<(), Failure> {
+    #[cfg(target_os = "linux")]
+    let _ = rustix::process::set_parent_process_death_signal(Some(Signal::KILL));
+    match parent.parse() == Ok(parent_id()) {
+        true => Ok(()),
+        false => Err(Failure::unavailable(format!("process {parent}, which started this run, has ended"))),
+    }
+}
+
+/// Awaits `start`, which starts the supervisor's children, and detaches the supervisor so that it can outlive the
+/// launcher.
 ///
-/// The command starts in the launcher's process group, which has access to the terminal. The supervisor then leaves
+/// The children start in the launcher's process group, which has access to the terminal. The supervisor then leaves
 /// that group, so that Ctrl-Z and `kill -9 %1` don't reach the supervisor.
-pub fn spawn_and_detach(spawn: impl FnOnce() -> io::Result<Child>) -> io::Result<Child> {
+pub async fn start_and_detach<T>(start: impl Future<Output = T>) -> io::Result<T> {
     if !cfg!(target_os = "linux") {
-        return spawn();
+        return Ok(start.await);
     }
     #[cfg(target_os = "linux")]
     let _ = rustix::process::set_parent_process_death_signal(None);
     signals::survive_job_control()?;
-    let spawned = spawn();
+    let started = start.await;
     // `setsid` fails only in the leader of a process group, and the supervisor is not a group leader.
     let _ = setsid();
-    spawned
+    Ok(started)
+}
+
+/// Waits until the supervisor, which must be this process's parent, has completed [`start_and_detach`]. If the command
+/// began earlier, a signal to its process group could escape the witness, and be forwarded to the command again.
+pub fn wait_until_detached() {
+    let start = Instant::now();
+    while getppid().and_then(process).is_some_and(|parent| parent.session != parent.pid.as_raw_pid())
+        && start.elapsed() < DETACH_LIMIT
+    {
+        thread::sleep(DETACH_POLL);
+    }
 }

@@ -1,4 +1,4 @@
-//! Ends the processes that a stopped or crashed command has left running.
+//! Ends the processes that a stopped, crashed or failed command has left running.
 //!
 //! SIGTERM first goes only to the orphans, which are the processes whose parent has ended. This order lets each orphan
 //! wait for its children to finish, just as the command itself can. A child gets SIGTERM if it outlives its parent.
@@ -6,13 +6,15 @@
 //! Once half of `--grace` has passed, the children get SIGTERM even if their parent is still running. This is necessary
 //! because a shell runs its trap only after its current foreground command has ended. When all of `--grace` has passed,
 //! the remaining processes get SIGKILL. Daemons (see the module `descendants`) are left running.
+//!
+//! A process that has received SIGTERM together with the command's process group does not get a second one.
 
 use std::{collections::HashMap, mem, time::Duration};
 
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::Instant;
 
-use super::descendants::Descendants;
+use super::{descendants::Descendants, processes::processes};
 use crate::output::spawn_print_stderr;
 
 /// The delay between finding an orphaned process and sending it SIGTERM. In this time, the process may become a daemon
@@ -28,12 +30,26 @@ pub struct Leftovers {
     /// The processes that existed before the first SIGTERM. A process that started later may be cleaning up in
     /// response to the signal, so it is exempt from the SIGTERM that is sent after half of `grace`.
     existing_before_term: Vec<Pid>,
+    /// The processes that have received a SIGTERM that was sent to their group.
+    terminated_with_group: Vec<Pid>,
     has_killed: bool,
 }
 
 impl Leftovers {
     pub fn new(grace: Duration) -> Self {
-        Self { grace, term_at: HashMap::new(), first_term: None, existing_before_term: Vec::new(), has_killed: false }
+        Self {
+            grace,
+            term_at: HashMap::new(),
+            first_term: None,
+            existing_before_term: Vec::new(),
+            terminated_with_group: Vec::new(),
+            has_killed: false,
+        }
+    }
+
+    /// Records that the current members of the process group `group` have received SIGTERM.
+    pub fn record_group_term(&mut self, group: i32) {
+        self.terminated_with_group = processes().into_iter().filter(|it| it.group == group).map(|it| it.pid).collect();
     }
 
     /// Sends the signals that are due, and returns whether only daemons remain. Call this periodically. While
@@ -66,9 +82,11 @@ impl Leftovers {
             let term_at = self.term_at.entry(pid).or_insert(Some(now + SETTLE_TIME));
             if term_at.take_if(|at| may_signal && *at <= now).is_some() {
                 self.first_term.get_or_insert(now);
-                spawn_print_stderr(match kill_process(pid, Signal::TERM) {
-                    Ok(()) => format!("sent SIGTERM to process {pid}, which the command has left running"),
-                    Err(error) => format!("waiting for process {pid}, which can't be stopped: {error}"),
+                let sent = (!self.terminated_with_group.contains(&pid)).then(|| kill_process(pid, Signal::TERM));
+                spawn_print_stderr(match sent {
+                    None => format!("waiting for process {pid}, which has already received SIGTERM"),
+                    Some(Ok(())) => format!("sent SIGTERM to process {pid}, which the command has left running"),
+                    Some(Err(error)) => format!("waiting for process {pid}, which can't be stopped: {error}"),
                 });
             }
         }

@@ -2,9 +2,10 @@
 //!
 //! # Processes
 //!
-//! On Linux, a run consists of two processes besides the command. The *launcher* is the process that the user started.
-//! It starts the *supervisor*, which holds the lock and runs the command. The module `launcher` explains why. On other
-//! systems, a single process does the supervisor's work.
+//! On Linux, a run has two processes of this program. The *launcher* is the process that the user started. It starts
+//! the *supervisor*, which holds the lock and runs the command. The module `launcher` explains why. While the command
+//! runs, an idle shell serves as the *witness* of signals to the command's process group (see the module `witness`). On
+//! other systems, a single process does the supervisor's work.
 //!
 //! # The steps of a run
 //!
@@ -13,16 +14,17 @@
 //! 2. The module `attempt` acquires the lock, either directly or through a singleton job. During the wait, the module
 //!    `watchdog` checks that the connection is not stuck. On a terminal or with `--verbose`, the module `waiting` also
 //!    prints who holds the lock.
-//! 3. The module `supervise` starts the command, forwards signals to it, and enforces `--max-time`. Meanwhile, the
-//!    module `heartbeat` periodically confirms that the session still holds the lock. If the lock is lost, `supervise`
-//!    reacts as `--on-loss` specifies.
-//! 4. If the command was stopped or has crashed, the module `leftovers` ends the processes that the command left
-//!    running. The modules `descendants` and `processes` find those processes.
+//! 3. The module `supervise` starts the command, enforces `--max-time`, and forwards the signals that the module
+//!    `deliveries` selects. Meanwhile, the module `heartbeat` periodically confirms that the session still holds the
+//!    lock. If the lock is lost, `supervise` reacts as `--on-loss` specifies.
+//! 4. If the command was stopped, has crashed or has failed, the module `leftovers` ends the processes that the command
+//!    left running. The modules `descendants` and `processes` find those processes.
 //! 5. The module `attempt` records the result if the run is a job, and releases the lock. The watchdog limits the time
 //!    for this step.
 
 mod attempt;
 mod command;
+mod deliveries;
 mod descendants;
 mod heartbeat;
 mod job;
@@ -33,18 +35,17 @@ mod processes;
 mod signals;
 mod sql;
 mod supervise;
+pub mod unquoted_script;
 mod waiting;
 mod watchdog;
+mod witness;
 
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
 use self::attempt::{NotRun, Wait, attempt};
-pub use self::{
-    launcher::{has_launcher, launch},
-    options::RunOptions,
-};
+pub use self::{command::exec_if_starter, launcher::launch, options::RunOptions};
 use crate::{failure::Failure, output::print_stderr};
 
 const FIRST_BACKOFF: Duration = Duration::from_millis(100);
@@ -55,7 +56,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(2);
 const LONG_WAIT: Duration = Duration::from_secs(20);
 
 pub async fn run(options: &RunOptions) -> Result<u8, Failure> {
-    let job = options.job.build(options.name())?;
+    let job = options.job.build(options.name(), options.allow_read_only)?;
     let lock = options.lock()?;
     let skip = |status, text| if options.is_quiet(status) { Ok(status) } else { Err(Failure { status, text }) };
     let address = options.server.address()?;

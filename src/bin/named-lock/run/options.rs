@@ -28,8 +28,8 @@ const USAGE: &str = "named-lock run [OPTIONS] <NAME> [--] <COMMAND>...
 /// If the lock is held, named-lock waits in the server's queue. On a terminal, named-lock shows the lock's holder
 /// during the wait.
 ///
-/// Signals are forwarded only to the command, not to its children. If a signal stops the command, the processes that it
-/// leaves running get SIGTERM, and then SIGKILL after --grace. The lock is released last.
+/// Signals are forwarded only to the command, not to its children. If the command fails or a signal stops it, the
+/// processes that it leaves running get SIGTERM, and then SIGKILL after --grace. The lock is released last.
 ///
 /// The lock is lost if its session is killed or the server stops, and another command may then start. In that case,
 /// named-lock prints a message at once and stops its command (see --on-loss).
@@ -87,11 +87,14 @@ pub struct RunOptions {
     #[arg(long, conflicts_with = "several")]
     pub fenced: bool,
 
-    /// Treat a read-only server, such as a replica or a former primary, as if it were down. With --timeout, wait for a
-    /// writable server, and otherwise fail. If the server becomes read-only while the command runs, the lock counts as
-    /// lost [default: only print a warning]
-    #[arg(long)]
-    pub require_writable: bool,
+    /// Accept a read-only server, such as a replica. A lock on that server excludes no run on the primary
+    #[arg(long, overrides_with = "_require_writable")]
+    pub allow_read_only: bool,
+
+    /// Treat a read-only server as if it were down, which is the default. With --timeout, wait for a writable server,
+    /// and otherwise fail. If the server becomes read-only while the command runs, the lock counts as lost
+    #[arg(long = "require-writable")]
+    _require_writable: bool,
 
     /// What happens to the command and its descendants if the lock is lost
     #[arg(long, value_name = "WHAT", value_enum, default_value_t = OnLoss::Term)]
@@ -102,8 +105,8 @@ pub struct RunOptions {
     pub max_time: Option<Duration>,
 
     /// The time between SIGTERM and SIGKILL. It applies when --max-time expires and when the lock is lost. It also
-    /// applies to processes that a stopped command leaves running. After a lost lock, the time is shortened if
-    /// necessary, so that SIGKILL is sent within --idle-limit
+    /// applies to processes that a stopped or failed command leaves running. After a lost lock, the time is shortened
+    /// if necessary, so that SIGKILL is sent within --idle-limit
     #[arg(long, value_name = "TIME", value_parser = duration, default_value = "10s")]
     pub grace: Duration,
 
@@ -121,7 +124,7 @@ pub struct RunOptions {
     _no_fork: bool,
 
     /// Run this script with $SHELL -c, or with /bin/sh -c if SHELL is not set. Quote the script together with its
-    /// options, or named-lock takes those options as its own
+    /// options. If the script is a single word, no option may follow it
     #[arg(short = 'c', long = "command", value_name = "SCRIPT", conflicts_with = "words")]
     script: Option<OsString>,
 
@@ -189,8 +192,7 @@ impl RunOptions {
             None if self.shared => SharedLock::new(name).map(|lock| lock.shared()),
             None => NamedLock::new(name),
         };
-        // The run checks for a read-only server itself, because that is an error only with `--require-writable`.
-        lock.map(NamedLock::allow_read_only).map_err(Failure::usage)
+        lock.map(|lock| self.with_read_only_setting(lock)).map_err(Failure::usage)
     }
 
     /// Returns the second lock of an exclusive run. This lock excludes runs that use `--shared`.
@@ -199,7 +201,14 @@ impl RunOptions {
     /// if the name is too long for a shared lock, because no shared run can have that name.
     pub fn lock_against_shared_runs(&self) -> Option<NamedLock> {
         let is_exclusive = self.permits.is_none() && !self.shared && !self.job.lock_per_key && !self.job.per_database;
-        SharedLock::new(self.name()).ok().filter(|_| is_exclusive).map(|lock| lock.exclusive().allow_read_only())
+        SharedLock::new(self.name())
+            .ok()
+            .filter(|_| is_exclusive)
+            .map(|lock| self.with_read_only_setting(lock.exclusive()))
+    }
+
+    fn with_read_only_setting(&self, lock: NamedLock) -> NamedLock {
+        if self.allow_read_only { lock.allow_read_only() } else { lock }
     }
 
     /// Returns the time that remains for a wait that began at `start`, or `None` if the wait has no time limit.
@@ -214,7 +223,7 @@ impl RunOptions {
 }
 
 fn wait(text: &str) -> Result<Duration, String> {
-    duration(text).map_err(|error| format!("{error}: to wait for ever, leave it out"))
+    duration(text).map_err(|error| format!("{error}; to wait for ever, leave it out"))
 }
 
 fn idle_limit(text: &str) -> Result<Duration, String> {

@@ -8,19 +8,24 @@ use std::{
 
 use rustix::process::Pid;
 
-#[derive(PartialEq)]
 pub struct Process {
     pub pid: Pid,
-    pub parent: Pid,
+    /// This is `None` for PID 1, and for a process whose parent is outside this container.
+    pub parent: Option<Pid>,
+    /// The id of the process's group. Like `session`, it may be 0.
+    pub group: i32,
     /// The id of the process's Unix session (see setsid(2)). It is 0 if the session began outside this container, and
     /// always 0 on systems other than Linux.
     pub session: i32,
+    /// Whether the process's main thread is running, or is waiting for a processor or a disk. Always false on systems
+    /// other than Linux.
+    pub is_busy: bool,
 }
 
 impl Process {
     fn parse(pid: &str, parent: &str) -> Option<Self> {
         let [pid, parent] = [pid, parent].map(|number| Pid::from_raw(number.trim().parse().ok()?));
-        Some(Self { pid: pid?, parent: parent?, session: 0 })
+        Some(Self { pid: pid?, parent, group: 0, session: 0, is_busy: false })
     }
 }
 
@@ -28,14 +33,23 @@ pub fn processes() -> Vec<Process> {
     if cfg!(target_os = "linux") { from_proc() } else { from_ps() }.unwrap_or_default()
 }
 
+/// Looks up one process. Returns `None` if it does not exist, and on systems other than Linux.
+pub fn process(pid: Pid) -> Option<Process> {
+    has_own_proc().then(|| from_stat(Path::new(&format!("/proc/{pid}"))))?
+}
+
 pub fn own_session() -> i32 {
     from_stat(Path::new("/proc/self")).map_or(0, |own| own.session)
 }
 
+/// Returns whether `/proc` exists and belongs to our PID namespace. The ids in another namespace's `/proc` refer to
+/// different processes than ours do.
+fn has_own_proc() -> bool {
+    fs::read_link("/proc/self").is_ok_and(|link| link.as_os_str() == &*process::id().to_string())
+}
+
 fn from_proc() -> Option<Vec<Process>> {
-    // Don't use a `/proc` that belongs to another PID namespace, because its process ids refer to different processes
-    // than ours do.
-    if fs::read_link("/proc/self").ok()?.to_str()? != process::id().to_string() {
+    if !has_own_proc() {
         return None;
     }
     let entries = fs::read_dir("/proc").ok()?.flatten();
@@ -49,8 +63,9 @@ fn from_stat(folder: &Path) -> Option<Process> {
     let stat = fs::read(folder.join("stat")).ok()?;
     let stat = String::from_utf8_lossy(&stat);
     let mut fields = stat.rsplit_once(") ")?.1.split(' ');
-    let process = Process::parse(stat.split(' ').next()?, fields.nth(1)?)?;
-    Some(Process { session: fields.nth(1)?.parse().ok()?, ..process })
+    let is_busy = matches!(fields.next()?, "R" | "D");
+    let process = Process::parse(stat.split(' ').next()?, fields.next()?)?;
+    Some(Process { group: fields.next()?.parse().ok()?, session: fields.next()?.parse().ok()?, is_busy, ..process })
 }
 
 fn from_ps() -> Option<Vec<Process>> {
@@ -70,7 +85,7 @@ mod tests {
     #[test]
     fn ps_lists_a_child_with_its_parent() {
         let mut child = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
-        assert!(from_ps().unwrap().contains(&Process { pid: Pid::from_child(&child), parent: getpid(), session: 0 }));
+        assert!(from_ps().unwrap().iter().any(|it| (it.pid, it.parent) == (Pid::from_child(&child), Some(getpid()))));
         child.wait().unwrap();
     }
 }

@@ -1,22 +1,27 @@
 //! Catches signals, and classifies them as [`Event`]s.
 
 use std::{
+    collections::VecDeque,
     fs, io,
     sync::{
         Arc, LazyLock,
         atomic::{AtomicBool, Ordering::SeqCst},
     },
     thread,
+    time::{Duration, Instant},
 };
 
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal};
 use signal_hook::{
-    iterator::{SignalsInfo, exfiltrator::WithOrigin},
+    iterator::{Handle, SignalsInfo, exfiltrator::WithOrigin},
     low_level::{
         emulate_default_handler,
         siginfo::{Cause, Origin},
     },
 };
+
+use super::processes::process;
+use crate::exit_status;
 
 /// The signal with which the launcher process reports Ctrl-C to the supervisor process. Processes ignore SIGURG by
 /// default.
@@ -35,6 +40,18 @@ const FORWARDED: &[Signal] = &[
     Signal::POWER,
 ];
 
+/// How long [`wait_for_sender`] waits at most, and how long it pauses between two checks.
+const SENDER_LIMIT: Duration = Duration::from_millis(500);
+const SENDER_POLL: Duration = Duration::from_micros(200);
+
+/// How a signal has reached this process.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Route {
+    Launcher,
+    Direct,
+}
+
+#[derive(Clone, Copy)]
 pub enum Event {
     /// A child has changed its state.
     Child,
@@ -45,6 +62,21 @@ pub enum Event {
     /// The terminal has sent SIGINT or SIGQUIT, which the command has received directly. We don't forward the signal,
     /// because many programs skip their cleanup if they receive it twice.
     KeyboardInterrupt,
+}
+
+impl Event {
+    /// Classifies a signal that the witness has received. The witness can't tell whether the terminal sent it, and any
+    /// SIGINT or SIGQUIT to the process group has the same effect as Ctrl-C.
+    pub fn from_group(signal: Signal) -> Self {
+        match signal {
+            Signal::INT | Signal::QUIT => Self::KeyboardInterrupt,
+            signal => Self::from_process(signal),
+        }
+    }
+
+    fn from_process(signal: Signal) -> Self {
+        if TERMINATING.contains(&signal) { Self::Terminate(signal) } else { Self::Forward(signal) }
+    }
 }
 
 /// The signals that [`reraise`] can raise again. Each signal has a flag, which is set once this process has received
@@ -58,7 +90,7 @@ impl Signals {
     /// Installs the signal handlers. From then on, the caught signals are queued instead of ending this process.
     pub fn catch() -> io::Result<Self> {
         let is_wanted = not_ignored();
-        let caught = TERMINATING.iter().chain(FORWARDED).copied().filter(is_wanted);
+        let caught = passed_on().filter(is_wanted);
         let signals = SignalsInfo::new(caught.chain([Signal::CHILD, KEYBOARD_INTERRUPT]).map(Signal::as_raw))?;
         for (signal, received) in RECEIVED.iter().filter(|(signal, _)| is_wanted(signal)) {
             signal_hook::flag::register(signal.as_raw(), received.clone())?;
@@ -66,11 +98,53 @@ impl Signals {
         Ok(Self(signals))
     }
 
-    /// Spawns a thread that calls `handle` for each event.
-    pub fn for_each(mut self, handle: impl FnMut(Event) + Send + 'static) -> io::Result<()> {
-        let receive = move || self.0.forever().filter_map(event).for_each(handle);
-        thread::Builder::new().name("signals".into()).spawn(receive).map(drop)
+    /// Returns a handle with which another thread can end [`Self::for_each`].
+    pub fn handle(&self) -> Handle {
+        self.0.handle()
     }
+
+    /// Blocks, and calls `handle` for each event. `launcher` is the launcher's id if this process is a supervisor.
+    ///
+    /// A sender may signal this process first, and then its whole group, as timeout(1) does. So each event is held back
+    /// until its sender has finished, and the sender's repetitions in that time are dropped.
+    pub fn for_each(mut self, launcher: Option<Pid>, mut handle: impl FnMut(Event, Route)) {
+        let route = |origin: &Origin| match sender(origin) {
+            Some(sender) if Some(sender) == launcher => Route::Launcher,
+            _ => Route::Direct,
+        };
+        let mut queue = VecDeque::new();
+        while !self.0.is_closed() {
+            queue.extend(self.0.wait());
+            while let Some(origin) = queue.pop_front() {
+                if let Some(pid) = sender(&origin).filter(|_| route(&origin) == Route::Direct) {
+                    wait_for_sender(pid);
+                    queue.extend(self.0.pending());
+                    queue.retain(|other| (other.signal, sender(other)) != (origin.signal, Some(pid)));
+                }
+                if let Some(event) = event(&origin) {
+                    handle(event, route(&origin));
+                }
+            }
+        }
+    }
+}
+
+/// Returns the process that has sent the signal with kill(2) or a similar call.
+fn sender(origin: &Origin) -> Option<Pid> {
+    Pid::from_raw(origin.process.as_ref().filter(|_| matches!(origin.cause, Cause::Sent(_)))?.pid)
+}
+
+/// Waits until `sender` sleeps or has ended, which shows that it has sent all of its signals.
+fn wait_for_sender(sender: Pid) {
+    let start = Instant::now();
+    while process(sender).is_some_and(|sender| sender.is_busy) && start.elapsed() < SENDER_LIMIT {
+        thread::sleep(SENDER_POLL);
+    }
+}
+
+/// Returns the signals that the program passes on to the command.
+pub fn passed_on() -> impl Iterator<Item = Signal> {
+    TERMINATING.iter().chain(FORWARDED).copied()
 }
 
 /// Returns a flag that becomes true when this process next receives a signal that asks it to stop.
@@ -93,7 +167,7 @@ pub fn survive_job_control() -> io::Result<()> {
 /// Returns whether the supervisor process catches `signal` once the command is running. The supervisor survives the
 /// signals that it catches.
 pub fn is_caught(signal: i32) -> bool {
-    TERMINATING.iter().chain(FORWARDED).any(|caught| caught.as_raw() == signal)
+    passed_on().any(|caught| caught.as_raw() == signal)
 }
 
 /// Terminates this process with the signal that ended the command, if this process has received the same signal.
@@ -104,19 +178,18 @@ pub fn reraise(status: u8) {
     for (signal, received) in RECEIVED.iter() {
         // Don't raise the signal if this process is PID 1 of a container. PID 1 can't be killed by a signal that it
         // sends to itself.
-        if i32::from(status) == 128 + signal.as_raw() && received.load(SeqCst) && std::process::id() != 1 {
+        if status == exit_status::from_signal(*signal) && received.load(SeqCst) && std::process::id() != 1 {
             let _ = emulate_default_handler(signal.as_raw());
         }
     }
 }
 
-fn event(origin: Origin) -> Option<Event> {
+fn event(origin: &Origin) -> Option<Event> {
     Some(match (Signal::from_named_raw(origin.signal)?, origin.cause) {
         (Signal::CHILD, _) => Event::Child,
         (Signal::INT | Signal::QUIT, Cause::Kernel) | (KEYBOARD_INTERRUPT, _) => Event::KeyboardInterrupt,
         (Signal::WINCH, Cause::Kernel) => return None,
-        (signal, _) if TERMINATING.contains(&signal) => Event::Terminate(signal),
-        (signal, _) => Event::Forward(signal),
+        (signal, _) => Event::from_process(signal),
     })
 }
 

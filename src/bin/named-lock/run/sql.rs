@@ -12,11 +12,14 @@ use diesel_async::{AsyncMysqlConnection, RunQueryDsl, SimpleAsyncConnection};
 /// The largest `lock_wait_timeout`, in seconds.
 const MAX_TABLE_WAIT: u64 = 365 * 24 * 60 * 60;
 
+/// A condition that is true on a read-only server, except for MariaDB's `innodb_read_only`. The library makes the same
+/// test when it acquires a lock, but offers no way to make it before or after that.
+const IS_READ_ONLY: &str =
+    "CAST(@@GLOBAL.read_only AS CHAR) NOT IN ('0', 'OFF') /*!50700 OR @@GLOBAL.innodb_read_only */";
+
 pub struct Session {
     pub id: u64,
-    /// The session's `wait_timeout`. It can be shorter than `--idle-limit` if the server is configured with a shorter
-    /// timeout.
-    pub idle_limit: Duration,
+    pub wait_timeout: Duration,
     pub is_read_only: bool,
     /// Whether MariaDB's `max_statement_time` is set.
     pub limits_statements: bool,
@@ -28,21 +31,20 @@ pub struct Session {
 /// query looks up `innodb_read_only` in `information_schema`, because a server without InnoDB would reject
 /// `@@innodb_read_only`.
 pub async fn session(conn: &mut AsyncMysqlConnection) -> QueryResult<Session> {
-    let query = sql::<(Unsigned<BigInt>, Unsigned<BigInt>, Bool, Bool)>(
-        "SELECT CAST(CONNECTION_ID() AS UNSIGNED), @@SESSION.wait_timeout, CAST(@@GLOBAL.read_only AS CHAR) NOT IN ('0', 'OFF') \
-         /*!50700 OR @@GLOBAL.innodb_read_only */ /*M! OR EXISTS (SELECT 1 FROM information_schema.GLOBAL_VARIABLES \
-         WHERE VARIABLE_NAME = 'INNODB_READ_ONLY' AND VARIABLE_VALUE = 'ON') */, 0 /*M! < @@max_statement_time */ LIMIT 1",
+    let query = format!(
+        "SELECT CAST(CONNECTION_ID() AS UNSIGNED), @@SESSION.wait_timeout, {IS_READ_ONLY} /*M! OR EXISTS (SELECT 1 FROM \
+         information_schema.GLOBAL_VARIABLES WHERE VARIABLE_NAME = 'INNODB_READ_ONLY' AND VARIABLE_VALUE = 'ON') */, \
+         0 /*M! < @@max_statement_time */ LIMIT 1"
     );
+    let query = sql::<(Unsigned<BigInt>, Unsigned<BigInt>, Bool, Bool)>(&query);
     let (id, seconds, is_read_only, limits_statements) = query.get_result(conn).await?;
-    Ok(Session { id, idle_limit: Duration::from_secs(seconds), is_read_only, limits_statements })
+    Ok(Session { id, wait_timeout: Duration::from_secs(seconds), is_read_only, limits_statements })
 }
 
 /// Returns whether the server is now read-only. This check runs with each heartbeat, so it omits MariaDB's
 /// `innodb_read_only`. That variable changes only with a restart, and querying it would fill the slow query log.
 pub async fn has_become_read_only(conn: &mut AsyncMysqlConnection) -> QueryResult<bool> {
-    let query =
-        "SELECT CAST(@@GLOBAL.read_only AS CHAR) NOT IN ('0', 'OFF') /*!50700 OR @@GLOBAL.innodb_read_only */ LIMIT 1";
-    sql::<Bool>(query).get_result(conn).await
+    sql::<Bool>(&format!("SELECT {IS_READ_ONLY} LIMIT 1")).get_result(conn).await
 }
 
 /// Disables MariaDB's `max_statement_time` for this session, because that limit would end the wait for the lock. The

@@ -1,9 +1,9 @@
 //! Runs the command, and forwards signals to it. Also decides when the command's work has ended, at which point the
 //! lock may be released.
 
-use std::{pin::pin, time::Duration};
+use std::{pin::pin, thread, time::Duration};
 
-use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, kill_process, wait};
+use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpid, kill_process, wait};
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep_until},
@@ -11,10 +11,14 @@ use tokio::{
 
 use super::{
     command::{self, Variables},
+    deliveries::Deliveries,
     descendants::Descendants,
+    launcher::{launcher, start_and_detach},
     leftovers::Leftovers,
     options::{OnLoss, RunOptions},
-    signals::{Event, Signals},
+    processes::process,
+    signals::{Event, Route, Signals},
+    witness::Witness,
 };
 use crate::{exit_status, failure::Failure, output::spawn_print_stderr};
 
@@ -40,33 +44,45 @@ pub async fn supervise(
     lost: impl Future<Output = Instant>,
 ) -> Result<u8, Failure> {
     let (sender, mut events) = mpsc::unbounded_channel();
+    let receive = move |signals: Signals| signals.for_each(launcher(), |event, route| _ = sender.send((event, route)));
     Signals::catch()
-        .and_then(|signals| signals.for_each(move |event| drop(sender.send(event))))
-        .map_err(|error| Failure::unavailable(format!("signals can't be handled: {error}")))?;
-    let supervised = SupervisedCommand::start(options, variables)?;
+        .and_then(|signals| thread::Builder::new().name("signals".into()).spawn(move || receive(signals)))
+        .map_err(signals_unavailable)?;
+    let supervised =
+        start_and_detach(SupervisedCommand::start(options, variables)).await.map_err(signals_unavailable)??;
     let mut supervised = scopeguard::guard_on_unwind(supervised, |mut supervised| supervised.signal_all(Signal::KILL));
     let (mut lost, mut is_lost) = (pin!(lost), false);
     loop {
-        if let Some(status) = supervised.exit_status() {
+        if let Some(status) = supervised.exit_status().await {
             return supervised.result(status);
         }
+        let wakeup = supervised.next_wakeup();
         tokio::select! {
             biased;
             deadline = &mut lost, if !is_lost => {
                 is_lost = true;
                 supervised.on_loss(deadline);
             }
-            Some(event) = events.recv() => supervised.on_signal(event),
-            () = sleep_until(supervised.next_wakeup()) => {}
+            signal = supervised.witness.next_signal() => supervised.on_group_signal(signal),
+            Some((event, route)) = events.recv() => supervised.on_signal(event, route).await,
+            () = sleep_until(wakeup) => {}
         }
         supervised.on_timers();
     }
+}
+
+fn signals_unavailable(error: std::io::Error) -> Failure {
+    Failure::unavailable(format!("signals can't be handled: {error}"))
 }
 
 /// The state of the running command and its descendants.
 struct SupervisedCommand<'a> {
     options: &'a RunOptions,
     command: Pid,
+    /// The process group in which the command and the witness start, or `None` if the system does not reveal it.
+    group: Option<i32>,
+    witness: Witness,
+    deliveries: Deliveries,
     descendants: Descendants,
     /// The wait status and the end time of the command's own process, once that process has been reaped.
     ended: Option<(WaitStatus, Instant)>,
@@ -77,7 +93,7 @@ struct SupervisedCommand<'a> {
     hangup_at: Option<Instant>,
     /// Whether we have signalled all descendants, because the lock was lost or `--max-time` expired.
     is_aborted: bool,
-    /// Whether the terminal has sent SIGINT or SIGQUIT to the command, as it does for Ctrl-C.
+    /// Whether the command's process group has received SIGINT or SIGQUIT, as it does for Ctrl-C.
     was_interrupted: bool,
     has_timed_out: bool,
     /// The time at which `--max-time` expires.
@@ -87,11 +103,15 @@ struct SupervisedCommand<'a> {
 }
 
 impl<'a> SupervisedCommand<'a> {
-    fn start(options: &'a RunOptions, variables: &Variables) -> Result<Self, Failure> {
+    async fn start(options: &'a RunOptions, variables: &Variables) -> Result<Self, Failure> {
         let descendants = Descendants::in_this_session();
-        Ok(Self {
+        let mut started = Self {
             options,
+            // Start the command's process before the witness, which must not report a signal that the command missed.
             command: command::start(&options.command(), variables)?,
+            witness: Witness::start(),
+            group: process(getpid()).map(|own| own.group),
+            deliveries: Deliveries::default(),
             descendants,
             leftovers: Leftovers::new(options.grace),
             is_aborted: false,
@@ -102,22 +122,31 @@ impl<'a> SupervisedCommand<'a> {
             has_timed_out: false,
             time_out_at: options.max_time.and_then(|limit| Instant::now().checked_add(limit)),
             kill_at: None,
-        })
+        };
+        // The witness's first response shows that it has set its traps.
+        started.catch_up_with_witness().await;
+        Ok(started)
     }
 
     /// Reaps ended children, and sends any signals that are due to the processes that the command left behind. Returns
     /// the command's exit status once the lock may be released, and `None` until then.
-    fn exit_status(&mut self) -> Option<u8> {
-        let has_descendants = self.reap() | self.descendants.has_orphans();
+    async fn exit_status(&mut self) -> Option<u8> {
+        self.reap();
         let (status, at) = self.ended?;
+        // A signal to the process group may have ended the command before the launcher could report that signal.
+        self.witness.finish().await.into_iter().for_each(|signal| self.on_group_signal(signal));
+        let has_descendants = self.reap() | self.descendants.has_orphans();
         let is_over = if !has_descendants || self.is_aborted {
             !has_descendants
-        } else if self.is_normal_exit(status) {
-            // After a normal exit, we treat the remaining processes as daemons and leave them running. But first wait
+        } else if status.exit_status() == Some(0) && self.is_normal_exit(status) {
+            // After a success, we treat the remaining processes as daemons and leave them running. But first wait
             // briefly, because the launcher may still report a signal that makes the exit abnormal.
             at.elapsed() >= SIGNAL_DELAY
         } else {
-            // After an abnormal exit, the remaining processes may be unfinished work, so end them. If Ctrl-C was the
+            if status.exited() {
+                self.descendants.record_sessions_after_failure(self.command);
+            }
+            // After any other end, the remaining processes may be unfinished work, so end them. If Ctrl-C was the
             // only signal, those processes have also received Ctrl-C and may be cleaning up. In that case, give them
             // `--grace` before sending SIGTERM.
             let may_signal = !self.was_interrupted || self.stop_signal.is_some() || at.elapsed() >= self.options.grace;
@@ -131,11 +160,18 @@ impl<'a> SupervisedCommand<'a> {
     /// An exit with status 0 also counts as normal after Ctrl-C, because an interactive command may handle Ctrl-C and
     /// carry on. The same applies after a SIGHUP that the command treated as a request to reload.
     fn is_normal_exit(&self, status: WaitStatus) -> bool {
-        let was_reloaded = status.exit_status() == Some(0)
-            && self.hangup_at.zip(self.ended).is_some_and(|(hangup, (_, end))| end >= hangup + RELOAD_TIME);
         !self.is_aborted
-            && (self.stop_signal.is_none() || was_reloaded)
+            && self.stopped_by().is_none()
             && status.exit_status().is_some_and(|code| code == 0 || !self.was_interrupted)
+    }
+
+    /// Returns the last signal that asked the command to stop, unless the command treated it as a request to reload.
+    fn stopped_by(&self) -> Option<Signal> {
+        let was_reloaded = self
+            .hangup_at
+            .zip(self.ended)
+            .is_some_and(|(hangup, (status, end))| status.exit_status() == Some(0) && end >= hangup + RELOAD_TIME);
+        self.stop_signal.filter(|_| !was_reloaded)
     }
 
     /// Reaps all children that have ended, and records the end of the command. Returns whether any child remains.
@@ -159,17 +195,61 @@ impl<'a> SupervisedCommand<'a> {
     }
 
     fn result(&self, status: u8) -> Result<u8, Failure> {
-        match self.options.max_time.filter(|_| self.has_timed_out).map(humantime::format_duration) {
-            Some(limit) => {
-                let text = format!("`{}` was stopped after {limit} (--max-time)", self.options.name());
-                Err(Failure { status: exit_status::TIMED_OUT, text })
-            }
-            None if status == exit_status::OK && self.leftovers.were_signalled() => Ok(exit_status::TERMINATED),
-            None => Ok(status),
+        let name = self.options.name();
+        if let Some(limit) = self.options.max_time.filter(|_| self.has_timed_out).map(humantime::format_duration) {
+            let text = format!("`{name}` was stopped after {limit} (--max-time)");
+            return Err(Failure { status: exit_status::TIMED_OUT, text });
+        }
+        match self.stopped_by().or(self.was_interrupted.then_some(Signal::INT)) {
+            _ if status != exit_status::OK => Ok(status),
+            // Many programs exit with 0 after an orderly shutdown, so that status does not prove that the work is done.
+            Some(signal) if self.options.job.is_given() && !self.is_aborted => Err(Failure {
+                status: exit_status::from_signal(signal),
+                text: format!(
+                    "job `{name}` was told to stop, so its run counts as unfinished although it exited with 0"
+                ),
+            }),
+            _ if self.leftovers.were_signalled() => Ok(exit_status::from_signal(Signal::TERM)),
+            _ => Ok(status),
         }
     }
 
-    fn on_signal(&mut self, event: Event) {
+    /// Handles a signal that this process has received, and forwards it unless the command has received it too.
+    async fn on_signal(&mut self, event: Event, route: Route) {
+        if matches!(event, Event::Child) {
+            return;
+        }
+        self.catch_up_with_witness().await;
+        self.record_stop(event);
+        if let (Event::Terminate(signal) | Event::Forward(signal), Some(command)) = (event, self.running_pid()) {
+            if self.deliveries.must_forward(signal, route) {
+                let _ = kill_process(command, signal);
+            }
+        } else {
+            // The launcher has reported Ctrl-C, and will not pass on the signal itself.
+            [Signal::INT, Signal::QUIT].into_iter().for_each(|signal| self.deliveries.forget(signal));
+        }
+    }
+
+    async fn catch_up_with_witness(&mut self) {
+        self.witness.catch_up().await.into_iter().for_each(|signal| self.on_group_signal(signal));
+    }
+
+    /// Handles a signal that was sent to the process group in which the command started.
+    fn on_group_signal(&mut self, signal: Signal) {
+        let Some(group) = self.group else { return };
+        // The command may have moved to another group, as timeout(1) does. It then depends on us for the signal.
+        if self.running_pid().and_then(process).is_none_or(|command| command.group == group) {
+            self.deliveries.record(signal);
+            self.record_stop(Event::from_group(signal));
+        }
+        if signal == Signal::TERM {
+            self.leftovers.record_group_term(group);
+        }
+    }
+
+    /// Updates the state if `event` asks the command to stop.
+    fn record_stop(&mut self, event: Event) {
         if let Event::Terminate(signal) = event {
             let may_reload = signal == Signal::HUP && (self.stop_signal.is_none() || self.hangup_at.is_some());
             self.hangup_at = may_reload.then(Instant::now);
@@ -190,9 +270,6 @@ impl<'a> SupervisedCommand<'a> {
                 self.descendants.record_work_sessions(None);
             }
             _ => {}
-        }
-        if let (Event::Terminate(signal) | Event::Forward(signal), Some(command)) = (event, self.running_pid()) {
-            let _ = kill_process(command, signal);
         }
     }
 

@@ -1,0 +1,94 @@
+//! Tests that a signal reaches the command once, whether it was sent to `named-lock`, to its process group or to both.
+
+use std::fs;
+
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use testkit::{common::*, program::Program};
+
+use crate::{descendants::pid, fixture::*};
+
+/// A run that leads its own process group, and whose command is or starts the script `./listener`.
+struct Run {
+    program: Program,
+    launcher: Pid,
+}
+
+impl Run {
+    /// `wrapper` is a program that starts `named-lock`. If there is one, the field `launcher` has its process id.
+    fn start(wrapper: &str, arguments: &str) -> Self {
+        let line = format!("echo \"launcher=$$;\"; exec setsid {wrapper} named-lock run $0 {arguments}");
+        let program = Program::start(shell(&line).arg(unique_name("group")));
+        let [launcher, _] = ["launcher", "command"].map(|label| pid(&program, label));
+        Self { program, launcher }
+    }
+
+    fn count(&self, report: &str) -> usize {
+        self.program.stdout.to_string().matches(report).count()
+    }
+
+    /// Asserts that the command has received `signal` exactly `times` times. Any duplicate would arrive before the
+    /// SIGVTALRM that this method sends through `launcher`.
+    #[track_caller]
+    fn assert_received(&self, launcher: Pid, signal: &str, times: usize) {
+        let (report, markers) = (format!("command got {signal}"), self.count("got VTALRM"));
+        wait_until(&report, || self.count(&report) >= times);
+        kill_process(launcher, Signal::VTALARM).unwrap();
+        wait_until("the marker", || self.count("got VTALRM") > markers);
+        assert_eq!(self.count(&report), times, "{}", self.program.stdout);
+    }
+}
+
+/// Returns `root` and all of its descendants, parents first.
+fn tree(root: Pid) -> Vec<Pid> {
+    let children = fs::read_to_string(format!("/proc/{root}/task/{root}/children")).unwrap();
+    let children = children.split_whitespace().filter_map(|child| Pid::from_raw(child.parse().ok()?));
+    [root].into_iter().chain(children.flat_map(tree)).collect()
+}
+
+#[test]
+fn a_signal_to_the_group_arrives_once_and_so_does_a_later_one_to_the_launcher() {
+    // With `setsid`, the command leaves the group, and depends on `named-lock` for both signals.
+    for command in ["./listener", "setsid ./listener", "named-lock run $0.inner ./listener"] {
+        let run = Run::start("", command);
+        for (signal, name) in
+            [(Signal::TERM, "TERM"), (Signal::INT, "INT"), (Signal::HUP, "HUP"), (Signal::USR1, "USR1")]
+        {
+            kill_process_group(run.launcher, signal).unwrap();
+            run.assert_received(run.launcher, name, 1);
+            kill_process(run.launcher, signal).unwrap();
+            run.assert_received(run.launcher, name, 2);
+        }
+    }
+}
+
+/// timeout(1) signals its child first, and then its whole process group.
+#[test]
+fn the_signal_of_timeout_arrives_once() {
+    let run = Run::start("timeout 1h", "./listener");
+    let timeout = run.launcher;
+    kill_process(timeout, Signal::ALARM).unwrap();
+    run.assert_received(tree(timeout)[1], "TERM", 1);
+}
+
+/// By default, systemd signals every process of a unit. `kill $(pidof named-lock)` leaves the command out.
+#[test]
+fn a_signal_to_each_process_of_the_run_or_of_the_program_arrives_once() {
+    let is_program = |pid: &Pid| fs::read_link(format!("/proc/{pid}/exe")).unwrap().ends_with("named-lock");
+    for only_program in [false, true] {
+        let run = Run::start("", "./listener");
+        let targets = tree(run.launcher).into_iter().filter(|pid| !only_program || is_program(pid));
+        let targets: Vec<_> = targets.map(|pid| pid.to_string()).collect();
+        assert_eq!(finish(shell(&format!("kill {}", targets.join(" ")))).status, 0);
+        run.assert_received(run.launcher, "TERM", 1);
+    }
+}
+
+#[test]
+fn a_worker_that_outlives_its_script_gets_the_groups_sigterm_once() {
+    let mut run = Run::start("", "--grace 1h -c './listener; :'");
+    kill_process_group(run.launcher, Signal::TERM).unwrap();
+    run.program.stdout.wait_for("got TERM");
+    run.program.stderr.wait_for(&format!("process {}", pid(&run.program, "command")));
+    let ended = run.program.finish();
+    assert_eq!((ended.status, ended.stdout.matches("got TERM").count()), (128 + 15, 1), "{ended:?}");
+}
