@@ -41,10 +41,11 @@ impl<DB: NamedLockBackend, S: QueryFragment<DB>> QueryFragment<DB> for WithState
         self.statement.walk_ast(out.reborrow())?;
         // Only MySQL reads `/*!50700 */`, and only MariaDB `/*M! */`. In MariaDB 12 and later, `read_only` is one of
         // several words instead of a number. `LOCATE` compares it with `0` and `OFF`, and is faster than `IN`.
+        // Likewise, it is faster to recognise `CHAIN` by its length than to compare it.
         out.push_sql(
             ", /*!50700 @@global.read_only | @@global.innodb_read_only */ \
              /*M! (LOCATE(@@global.read_only, '0OFF') = 0) | 16 | @@in_transaction << 5 */ \
-             | @@autocommit << 1 | (@@completion_type = 'CHAIN') << 2",
+             | @@autocommit << 1 | (LENGTH(@@completion_type) = 5) << 2",
         );
         out.push_sql(if self.reads_transport { " | (@diesel_named_lock_socket IS NULL) << 3 state" } else { " state" });
         Ok(())
