@@ -4,6 +4,7 @@ use std::{fmt, time::Duration};
 
 use crate::{
     error::{NamedLockError, recover},
+    escape::Escaped,
     name::{LockName, text::excerpt},
     session::{ConnectionId, SessionInfo},
 };
@@ -21,7 +22,11 @@ pub enum QuorumError {
 
     /// Two nodes connect to the same server, so the quorum is misconfigured. The closure has not run, and no lock is
     /// held.
-    #[error("quorum refused: nodes `{first}` and `{second}` are one server; give each node a server of its own")]
+    #[error(
+        "quorum refused: nodes `{}` and `{}` are one server; give each node a server of its own",
+        Escaped(.first),
+        Escaped(.second)
+    )]
     #[non_exhaustive]
     SameServer {
         /// The name of one of the two nodes.
@@ -188,7 +193,7 @@ pub enum NodeState {
 
 impl fmt::Display for NodeReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "node `{}` ", self.node)?;
+        write!(f, "node `{}` ", Escaped(&self.node))?;
         match &self.state {
             NodeState::HeldBy(session) => write!(f, "held by {session}"),
             NodeState::Busy => write!(f, "held by another session"),
@@ -205,7 +210,7 @@ impl fmt::Display for NodeReport {
 }
 
 fn format_required(required: &Option<String>) -> String {
-    required.as_ref().map_or_else(String::new, |node| format!(", `{node}` among them"))
+    required.as_ref().map_or_else(String::new, |node| format!(", `{}` among them", Escaped(node)))
 }
 
 /// Formats the node reports of a `Timeout`. An empty list means that the time ran out in this process's queue, so the
@@ -243,10 +248,10 @@ pub enum InvalidQuorum {
     #[error("invalid number of nodes {0}: must be from 3 to 64, because a quorum of two survives no failure")]
     NodeCount(usize),
     /// Two nodes have the same name.
-    #[error("two nodes of the quorum have the name `{}`: give each node its own", excerpt(.0))]
+    #[error("two nodes of the quorum have the name `{}`: give each node its own", Escaped(&excerpt(.0)))]
     SameName(String),
     /// The name that was passed to `home` or `required_home` is not the name of a node.
-    #[error("the home `{}` is not a node of the quorum: use the name of a node", excerpt(.0))]
+    #[error("the home `{}` is not a node of the quorum: use the name of a node", Escaped(&excerpt(.0)))]
     UnknownHome(String),
     /// `answer_within` is shorter than 1 millisecond or longer than 1 hour.
     #[error("invalid `answer_within` {0:?}: must be from 1 millisecond to 1 hour")]
@@ -300,6 +305,19 @@ mod tests {
             QuorumError::Lost { name: name(), required: None, nodes: Vec::new() },
         ] {
             assert!(error.to_string().contains(r"lock `a\nb`"), "{error}");
+        }
+    }
+
+    #[test]
+    fn control_characters_in_a_nodes_name_are_escaped() {
+        let (node, name, nodes) = (|| "a\nb".to_owned(), LockName::new("lock").unwrap(), Vec::new());
+        for error in [
+            InvalidQuorum::SameName(node()).into(),
+            InvalidQuorum::UnknownHome(node()).into(),
+            QuorumError::SameServer { first: node(), second: node() },
+            QuorumError::Lost { name, required: Some(node()), nodes },
+        ] {
+            assert!(error.to_string().contains(r"`a\nb`"), "{error}");
         }
     }
 }

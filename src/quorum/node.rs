@@ -30,6 +30,7 @@ use crate::{
         connection::AnyConnection,
         retry::{UNKNOWN_VARIABLE, query_with_retry},
     },
+    escape::Escaped,
     lock::blocking::section::kill_silently,
     section::{log_line::TARGET, queries::ping},
 };
@@ -347,7 +348,7 @@ where
                 let was_down = health.down.take().is_some();
                 drop(health);
                 if was_down {
-                    warn!(target: TARGET, node = node.name.as_str(); "node `{}` responds again", node.name);
+                    warn!(target: TARGET, node = node.name.as_str(); "node `{}` responds again", Escaped(&node.name));
                 }
                 return;
             }
@@ -361,7 +362,7 @@ where
             health.probe_started_at = Some(self.started_at);
             drop(health);
             if is_newly_down {
-                warn!(target: TARGET, node = node.name.as_str(); "node `{}` does not respond, and is left out", node.name);
+                warn!(target: TARGET, node = node.name.as_str(); "node `{}` does not respond, and is left out", Escaped(&node.name));
             }
             let pause = node.answer_within;
             drop(node);

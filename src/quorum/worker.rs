@@ -36,6 +36,7 @@ use crate::{
         transaction::roll_back,
     },
     error::{NamedLockError, guard::GuardError},
+    escape::Escaped,
     lock::blocking::section::kill_silently,
     section::{
         idle_limit::{restore_timeouts, shorten_timeouts},
@@ -484,7 +485,7 @@ where
                 Ok(conn) => self.check_in(conn),
                 Err(failure) => {
                     let (name, reason) = (&self.node.name, failure_reason(&failure.error));
-                    warn!(target: TARGET, node = name.as_str(); "{} on node `{name}`: {reason}", self.shared.lock.locks());
+                    warn!(target: TARGET, node = name.as_str(); "{} on node `{}`: {reason}", self.shared.lock.locks(), Escaped(name));
                     self.discard(failure.into_parts().0);
                 }
             },
