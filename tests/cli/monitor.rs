@@ -65,6 +65,8 @@ fn holder_reports_a_run_that_has_the_lock_of_its_key() {
         let lock = found.stdout.split("lock `").nth(1).and_then(|rest| rest.split('`').next()).unwrap();
         assert!(found.stdout.contains(&format!("connection {} ", holder(lock).unwrap())), "{found:?}");
 
+        let refused = job.start("break", "--yes").finish();
+        assert!(refused.status == 1 && refused.stdout.contains(lock), "{refused:?}");
         assert_eq!(finish(tool_at(&job.0.url, &["break", lock, "--yes"])).status, 0);
         assert_eq!(running.status(), 76);
         let found = job.start("holder", "").finish();

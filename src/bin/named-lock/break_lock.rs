@@ -7,7 +7,10 @@ use diesel_named_lock::{
     nonblocking::operator::{holder, kill_holder},
 };
 
-use crate::{exit_status, failure::Failure, free::describe_free_lock, options::BreakOptions, output::print_line};
+use crate::{
+    exit_status, failure::Failure, free::describe_free_lock, holder::describe_running_keys, options::BreakOptions,
+    output::print_line,
+};
 
 pub async fn break_lock(options: &BreakOptions) -> Result<u8, Failure> {
     if !options.yes && !io::stdin().is_terminal() {
@@ -17,7 +20,9 @@ pub async fn break_lock(options: &BreakOptions) -> Result<u8, Failure> {
     let address = options.server.address()?;
     let mut conn = address.connect().await?;
     let Some(session) = holder(&mut conn, name).await.map_err(Failure::unavailable)? else {
-        return nothing_done(&describe_free_lock(&mut conn, name).await?);
+        let mut parts = vec![describe_free_lock(&mut conn, name).await?];
+        parts.extend(describe_running_keys(&mut conn, name).await?);
+        return nothing_done(&parts.join("; "));
     };
     if !options.yes {
         if !ask_confirmation(&session)? {
