@@ -54,6 +54,8 @@ METHOD = f"""## Method
   locks held, other sessions hold those locks, 50 per session.
 * **Migrations** each update one row, through the Unix socket and on a new connection. The server flushes each commit to
   the disk. The first table includes the work that a call does only once, such as restoring the session's settings.
+* **Monitoring and listing** call `SingletonJob::alarms` and `read_ledger_page`, as `named-lock jobs NAME` does.
+  The job has one key that was given up. The index is the ledger's `unsuccessful_runs`.
 * **Instructions** are counted by callgrind, and round trips are counted by the server.
 * **`Permits`** is compared with two semaphores that are built on a table. One reads a counter with `FOR UPDATE`, and
   the other locks one row per permit with `SKIP LOCKED`. Both poll every 2 ms."""

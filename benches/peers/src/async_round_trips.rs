@@ -16,7 +16,9 @@ use crate::{
 static LOCK: NamedLock = NamedLock::from_static(NAME);
 
 pub async fn measure(server: &Server) -> Vec<Figure> {
-    let conn = &mut AsyncMysqlConnection::establish(&format!("{}?prefer_socket=false", server.tcp_url())).await.expect("a connection");
+    let conn = &mut AsyncMysqlConnection::establish(&format!("{}?prefer_socket=false", server.tcp_url()))
+        .await
+        .expect("a connection");
     let draw = async |conn: &mut AsyncMysqlConnection| {
         LOCK.run(conn, async |conn| Ok(fence::next_token(conn, NAME).await?)).await
     };

@@ -19,6 +19,7 @@ mod cpu;
 mod distributed_lock;
 mod figure;
 mod instructions;
+mod ledger;
 mod migrations;
 mod nonblocking;
 mod permits;
@@ -37,7 +38,7 @@ mod threads;
 mod transaction;
 
 /// Each case runs in its own process, because only some cases pin their process to one CPU.
-const CASES: [Case; 13] = [
+const CASES: [Case; 14] = [
     ("service", service::measure),
     ("blocking", section::blocking),
     ("async", section::nonblocking),
@@ -50,6 +51,7 @@ const CASES: [Case; 13] = [
     ("permits", permits::measure),
     ("quorum", quorum::measure),
     ("migrations", migrations::measure),
+    ("ledger", ledger::measure),
     ("scale", scale::measure),
 ];
 
