@@ -71,7 +71,8 @@ pub(crate) fn open_transaction(name: &LockName, depth: u32) -> String {
         return format!(
             "section on named lock `{name}` refused inside a transaction that raw SQL or `autocommit = 0` began, whose \
              view of the data may be older than the lock: lock before the transaction begins, as \
-             `with_named_lock_transaction` does; if the connection is from a pool, drop it and check out another one"
+             `with_named_lock_transaction` does; to re-enter a lock there, use `run` and not `run_transaction`; if the \
+             connection is from a pool, drop it and check out another one"
         );
     }
     format!(

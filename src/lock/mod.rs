@@ -62,6 +62,8 @@ pub struct NamedLock {
     pub(crate) allows_read_only: bool,
     pub(crate) idle_limit: Option<Duration>,
     prepares_transaction: bool,
+    /// Whether the section begins a transaction as soon as it has its locks.
+    begins_transaction: bool,
 }
 
 impl NamedLock {
@@ -146,6 +148,7 @@ impl NamedLock {
             slots: None,
             timeout,
             reentrant: false,
+            begins_transaction: false,
             allows_read_only: false,
             idle_limit: None,
             prepares_transaction: false,
@@ -239,7 +242,8 @@ impl NamedLock {
     ///
     /// A re-entrant section may also start inside a transaction, provided that the session already holds all of the
     /// section's locks. The section neither commits nor rolls back that transaction. If you start the section with
-    /// [`run_transaction`](Self::run_transaction), the closure runs inside a savepoint.
+    /// [`run_transaction`](Self::run_transaction), the closure runs inside a savepoint. That needs a transaction that
+    /// Diesel has begun, so `run_transaction` returns [`NamedLockError::OpenTransaction`] inside one from raw SQL.
     ///
     /// The section's own statements, before or after the closure, may find that Galera has [aborted that
     /// transaction](crate::docs::servers_and_proxies#aborted-transactions). The section then returns
@@ -247,7 +251,8 @@ impl NamedLock {
     /// kills the session.
     ///
     /// This option costs one extra round trip, to check whether the session already holds the lock. If the section has
-    /// several locks, they are checked and acquired one at a time.
+    /// several locks, they are checked and acquired one at a time. Outside Diesel's transactions, `run_transaction` takes
+    /// another round trip to look for a transaction from raw SQL.
     ///
     /// ```no_run
     /// # use diesel::MysqlConnection;
@@ -343,9 +348,13 @@ impl NamedLock {
         self.slots.as_deref()
     }
 
+    fn for_transaction(&self) -> Self {
+        Self { begins_transaction: true, ..self.clone() }
+    }
+
     /// Validates the options and turns them into a request to acquire the lock. The timeout starts with this call.
     pub(crate) fn request(&self) -> Result<Request, NamedLockError> {
-        let Self { timeout, reentrant, allows_read_only, .. } = *self;
+        let Self { timeout, reentrant, allows_read_only, begins_transaction, .. } = *self;
         let idle_limit = self.idle_limit.map(IdleLimit::new).transpose()?;
         let slots = self.slots.clone();
         Ok(Request {
@@ -353,6 +362,7 @@ impl NamedLock {
             first_wait: timeout,
             reentrant,
             allows_read_only,
+            begins_transaction,
             is_for_pool: false,
             idle_limit,
             slots,

@@ -47,6 +47,8 @@ pub(crate) struct Request {
     pub(crate) first_wait: Timeout,
     pub(crate) reentrant: bool,
     pub(crate) allows_read_only: bool,
+    /// Whether the section begins a transaction as soon as it has its locks.
+    pub(crate) begins_transaction: bool,
     /// Whether a `NamedLockPool` has checked the connection out for this request.
     pub(crate) is_for_pool: bool,
     pub(crate) idle_limit: Option<IdleLimit>,

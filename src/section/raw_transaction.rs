@@ -68,6 +68,12 @@ pub(crate) async fn read_state<D: Driver<C>, C>(conn: &mut C) -> Result<SessionS
     read.map(|((), state)| state).map_err(|error| Failed { number: None, error })
 }
 
+/// Queries whether a raw transaction is open in a session that is [checked](is_checked).
+pub(super) async fn is_open_by_mistake<D: Driver<C>, C>(conn: &mut C) -> QueryResult<bool> {
+    let state = read_state::<D, C>(conn).await.map_err(|failed| failed.error)?;
+    Ok(is_checked::<D, C>(conn, state) && is_open::<D, C>(conn, state).await?)
+}
+
 /// Returns whether a transaction that `BEGIN` has opened is known to be still open. Without autocommit, an open
 /// transaction may be a later one.
 #[cfg(feature = "blocking")]

@@ -56,15 +56,22 @@ where
 
 impl LockTracker {
     /// Returns an error if the state from the last request for a lock rules the section out. A section that only
-    /// borrows its locks has sent no such request, and is not checked.
+    /// borrows its locks has sent no such request, and is checked only if it is about to begin a transaction.
     pub(super) async fn check_state<D: Driver<C>, C>(
         &mut self,
         conn: &mut C,
         request: &Request,
     ) -> Result<(), NamedLockError> {
-        let Some(state) = self.state else { return Ok(()) };
         let name = || request.slots.as_ref().map_or(self.names.first(), |slots| &slots.family).clone();
         let failed = |error| classify_failure(&name(), request.deadline, Failed { number: None, error });
+        let Some(state) = self.state else {
+            // Diesel's `BEGIN` would commit a raw transaction. Inside its own transaction, Diesel sets a savepoint.
+            let sends_begin = request.begins_transaction && self.outer_depth == 0;
+            return match sends_begin && raw_transaction::is_open_by_mistake::<D, C>(conn).await.map_err(failed)? {
+                true => Err(NamedLockError::OpenTransaction { name: name(), depth: 0 }),
+                false => Ok(()),
+            };
+        };
         if transport::has_switched::<D, C>(conn, state, self.timeouts.is_some().into()).await.map_err(failed)? {
             return Err(NamedLockError::SwitchedToSocket { name: name() });
         }

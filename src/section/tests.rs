@@ -188,6 +188,7 @@ fn section(conn: &mut FakeConnection, case: Case, names: &Names, works: &[Work])
         first_wait: timeout,
         reentrant,
         allows_read_only: false,
+        begins_transaction: false,
         is_for_pool: false,
         idle_limit,
         slots,

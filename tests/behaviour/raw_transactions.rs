@@ -101,6 +101,25 @@ fn a_raw_transaction_that_ends_inside_the_section_is_stored_and_may_reenter() {
 }
 
 #[test]
+fn a_reentrant_transaction_is_refused_because_its_begin_would_commit_the_raw_one() {
+    let shop = shop();
+    let mut conn = shop.connect();
+    for lock in locks(&unique_name("raw")) {
+        let reenter = |conn: &mut DbConnection| lock.clone().reentrant().run_transaction(conn, |_| Outcome::Ok(()));
+        for begin in BEGINNINGS {
+            let ran = lock.run(&mut conn, |conn| {
+                reenter(conn)?;
+                begin_and_write(conn, begin)?;
+                assert_refused(reenter(conn));
+                Outcome::Ok(conn.batch_execute("ROLLBACK; SET autocommit = 1")?)
+            });
+            ran.unwrap();
+        }
+    }
+    assert_eq!(number(&mut conn, COUNT), Some(0));
+}
+
+#[test]
 fn an_inner_section_does_not_hide_that_the_outer_closure_has_switched_autocommit_off() {
     let shop = shop();
     assert_rolled_back(shop.connect().with_named_lock(unique_name("outer"), AMPLE_TIME, |conn| {

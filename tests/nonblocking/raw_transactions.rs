@@ -3,7 +3,7 @@
 use diesel_async::{AsyncConnection, SimpleAsyncConnection};
 use diesel_named_lock::{
     NamedLockError,
-    nonblocking::{NamedLockExt, pool::NamedLockPool},
+    nonblocking::{NamedLock, NamedLockExt, pool::NamedLockPool},
 };
 use testkit::{
     common::{AMPLE_TIME, NEVER, assert_free, unique_name},
@@ -32,6 +32,19 @@ async fn a_raw_transaction_is_refused_at_the_start_and_rolled_back_at_the_end() 
         assert!(matches!(ran, Err(NamedLockError::OpenTransaction { depth: 0, .. })), "{ran:?}");
         assert_free(&name);
     }
+}
+
+#[tokio::test]
+async fn a_reentrant_transaction_is_refused_because_its_begin_would_commit_the_raw_one() {
+    let (lock, mut conn) = (NamedLock::new(unique_name("raw")).unwrap().reentrant(), connect().await);
+    let inner = lock.clone();
+    let ran = lock.run(&mut conn, async move |conn| {
+        conn.batch_execute("BEGIN").await?;
+        let refused = inner.run_transaction(conn, async |_| Outcome::Ok(())).await;
+        assert!(matches!(refused, Err(NamedLockError::OpenTransaction { depth: 0, .. })), "{refused:?}");
+        Outcome::Ok(conn.batch_execute("ROLLBACK").await?)
+    });
+    ran.await.unwrap();
 }
 
 #[tokio::test]

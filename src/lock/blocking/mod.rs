@@ -195,7 +195,7 @@ impl NamedLock {
         E: From<NamedLockError> + From<diesel::result::Error>,
         F: FnOnce(&mut C) -> Result<T, E>,
     {
-        self.run(conn, |conn| self.transaction(conn, work))
+        self.for_transaction().run(conn, |conn| self.transaction(conn, work))
     }
 
     /// Makes [`run_transaction`](Self::run_transaction) take four round trips instead of eight. The option also applies

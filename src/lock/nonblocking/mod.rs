@@ -288,7 +288,7 @@ impl NamedLock {
         'a: 'c,
     {
         let name = self.names()[0].clone();
-        self.run(conn, async move |conn: &mut C| transaction(conn, &name, work).await)
+        Self(self.0.for_transaction()).run(conn, async move |conn: &mut C| transaction(conn, &name, work).await)
     }
 
     /// Runs a section like [`run`](Self::run), but with a closure that may return any type. The returned [`Section`]
