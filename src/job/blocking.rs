@@ -32,8 +32,8 @@ use crate::{
 };
 
 impl SingletonJob {
-    /// Runs `work` if the job is due and is not running elsewhere. The call does not wait for the lock, unless you set
-    /// [`wait_for_lock`](Self::wait_for_lock).
+    /// Runs `work` if the job is due and is not running elsewhere. The call does not wait for another run to end,
+    /// unless you set [`wait_for_lock`](Self::wait_for_lock).
     ///
     /// If the work consists of SQL, use [`run_transaction`](Self::run_transaction), which also keeps a retry from
     /// repeating it.
@@ -43,11 +43,12 @@ impl SingletonJob {
     ///
     /// If `work` returns an error, its text is recorded in the ledger and the error is returned unchanged. This is why
     /// `E` must implement `Display`. The text is formatted with `{:#}`, which includes the causes of an `anyhow` error.
-    /// If `work` panics, the panic is recorded and then resumed.
+    /// If `work` panics, the panic is recorded and then resumed. The recorded text has `***` in place of the password
+    /// of any URL. Other secrets are stored as they are.
     ///
     /// If `work` leaves a transaction open, the transaction is rolled back before the end of the run is recorded.
-    /// Different rules apply to [transactions begun by raw
-    /// SQL](Self#transactions-by-raw-sql-and-sessions-without-autocommit).
+    /// Different rules apply to [sessions without
+    /// autocommit](Self#sessions-without-autocommit).
     ///
     /// If the compiler can't infer the types of `work` or of its error, see the advice at
     /// [`with_named_lock`](crate::NamedLockExt::with_named_lock).
@@ -55,6 +56,12 @@ impl SingletonJob {
     /// Frequent calls are cheap, because a job with a ledger checks whether it is due before it acquires the lock. If
     /// the job is certainly not due, the call returns without acquiring the lock. The check is certain only if the last
     /// run has ended and the session reads the ledger's latest committed state.
+    ///
+    /// If the lock is held but the ledger shows no run for the same work, the holder may be about to record its start.
+    /// The call then watches the ledger for 2 seconds, and runs `work` if the lock becomes free in that time. It waits
+    /// for up to 12 seconds if the holder changes, or may itself be waiting for its period or for the job's lock.
+    /// After that, it fails with [`OtherKeyRunning`](JobError::OtherKeyRunning) or
+    /// [`OtherWorkRunning`](JobError::OtherWorkRunning).
     ///
     /// On a connection with a warm statement cache, a job with a ledger takes thirteen round trips for a run, or three
     /// if it is not due. A job without a ledger takes two. `lock_per_key` adds five round trips to a run,
@@ -67,10 +74,10 @@ impl SingletonJob {
     /// ```no_run
     /// # use diesel::{MysqlConnection, prelude::*};
     /// # use diesel_named_lock::job::{JobError, JobOutcome, SingletonJob};
-    /// # fn write_missing_invoices(_: &mut MysqlConnection, _: &str) -> Result<usize, JobError> { todo!() }
+    /// # fn upload_invoices(_: &str) -> Result<usize, JobError> { todo!() }
     /// # fn invoices(conn: &mut MysqlConnection, today: &str) -> Result<(), JobError> {
     /// let job = SingletonJob::new("shop:daily-invoices")?.once_for(today).lock_per_key();
-    /// let outcome = job.run(conn, |conn| write_missing_invoices(conn, today))?;
+    /// let outcome = job.run(conn, |_| upload_invoices(today))?;
     /// match outcome {
     ///     JobOutcome::Ran(rows) => println!("{rows} invoices"),
     ///     JobOutcome::Busy(holder) => println!("being done: {holder:?}"),
@@ -211,12 +218,15 @@ impl SingletonJob {
     ///
     /// The thread pings `conn` at least once a second, so `work` needs a separate connection for its queries.
     /// `work` receives a [`Watch`], which reports the lock as lost once a ping has failed, or once no ping has had a
-    /// response within the [idle limit](Self::idle_limit). Another host may then be running the job. `work` is not
-    /// interrupted, so check the watch between steps. [The guide](crate::docs::jobs) begins with an example.
+    /// response within the [idle limit](Self::idle_limit), which here defaults to a minute. Another host may then be
+    /// running the job. `work` is not interrupted, so check the watch between steps. [The
+    /// guide](crate::docs::jobs#long-runs) has an example.
     ///
     /// **Let `work` open a new connection instead of using a pool.** On a pooled connection, a query that failed in one
     /// run [may hang in the next run](crate::docs::transactions#after-a-failed-statement), and the pings would keep the
     /// lock held meanwhile.
+    ///
+    /// A function that is generic over the connection needs the bound `+ Send` to call this method.
     ///
     /// A ping can block during a network partition, and this method does not return until its last ping has returned.
     ///
@@ -230,7 +240,7 @@ impl SingletonJob {
         E: From<JobError> + Display,
         F: FnOnce(&Watch, JobRun) -> Result<T, E>,
     {
-        Self { is_kept_alive: true, ..self.clone() }.run_with(conn, |conn, run| {
+        self.kept_alive().run_with(conn, |conn, run| {
             let (watch, interval) = ready(self.create_watch::<Blocking, C>(conn))?;
             keep_alive_while(conn, interval, watch, |watch| work(watch, run))
         })
@@ -250,7 +260,11 @@ impl SingletonJob {
     }
 
     /// Makes the job or its key due again, so that it can run and succeed one more time. The count of attempts starts
-    /// again, so the job or key is no longer [given up](super::JobStatus::given_up). The rest of the status does not change.
+    /// again, so the job or key is no longer [given up](super::JobStatus::given_up). The rest of the status does not
+    /// change.
+    ///
+    /// If the job has a key, only that key becomes due, and its next run does not wait for
+    /// [`at_most_every`](Self::at_most_every). A key that has never run is not affected.
     ///
     /// This method does not acquire the lock. A run in progress continues, and the job is due when that run has ended.
     ///
@@ -335,13 +349,19 @@ impl SingletonJob {
 
 fn acquire<P: BlockingAccess>(
     job: &SingletonJob,
-    conn: P,
-    (names, request): (Names, Request),
+    mut conn: P,
+    (names, mut request): (Names, Request),
 ) -> Result<ActiveSection<P>, Skip> {
-    section::begin(conn, names, request).map_err(|(mut conn, error)| {
+    let mut contention = None;
+    loop {
+        let error;
+        (conn, error) = match section::begin(conn, names.clone(), request.clone()) {
+            Ok(active) => return Ok(active),
+            Err(failure) => failure,
+        };
         let error = section::with_holder(error, conn.connection());
-        ready(job.not_acquired::<Blocking, _>(conn.connection(), error))
-    })
+        request = ready(job.not_acquired::<Blocking, _>(conn.connection(), error, request, &mut contention))?;
+    }
 }
 
 /// Records the start of a run. With `lock_per_key`, the caller holds only the key lock, so this function also holds the

@@ -8,6 +8,15 @@ impl SingletonJob {
     /// Validates the job's options without any I/O. Each run begins with this check. To find a mistake early, you can
     /// also call this method when your program starts.
     ///
+    /// Some options depend on others, or exclude them:
+    ///
+    /// | option | needs | can't be combined with |
+    /// |---|---|---|
+    /// | `once_per` | | `once_for`, `at_most_every` |
+    /// | `offset` | `once_per` | |
+    /// | `lock_per_key` | `once_for` | `at_most_every` |
+    /// | `retry_backoff`, `max_attempts` | `once_per`, `once_for` or `at_most_every` | `no_retry_after_failure` |
+    ///
     /// # Errors
     ///
     /// Returns one of the variants of [`JobError`] whose name begins with `Invalid`, or

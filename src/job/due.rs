@@ -122,6 +122,16 @@ impl Policy {
         }
     }
 
+    /// Returns the length of the periods of the run `past`, if they are shorter than this job's period or interval and
+    /// may still be in use. Each run of such a schedule counts for this job too, so this job might never be due.
+    ///
+    /// The ledger can't show whether a schedule was added or replaced. A schedule that is in use runs again in its next
+    /// period, so it counts as replaced once that period is over.
+    pub(super) fn shorter_schedule(&self, now: SystemTime, past: PastRun) -> Option<Duration> {
+        let (own, other) = (self.period.or(self.interval)?, past.periods?);
+        (other.length < own && now < other.at(past.counts_from).end + other.length).then_some(other.length)
+    }
+
     pub(super) fn is_last_attempt(&self, attempt: u64) -> bool {
         self.max_attempts.is_some_and(|max| attempt >= max.into())
     }

@@ -122,7 +122,8 @@ impl SingletonJob {
     /// Returns the rows in which the end of the run is recorded.
     ///
     /// With `lock_per_key`, other keys update the job row concurrently. A conflict on that row could make the server
-    /// roll back the closure's transaction, so the job row is left to [`copy_end_to_job_row`](Self::copy_end_to_job_row).
+    /// roll back the closure's transaction, so the job row is left to
+    /// [`copy_end_to_job_row`](Self::copy_end_to_job_row).
     fn ended_rows(&self, started: &Started) -> Rows<'_> {
         Rows { with_job_row: started.is_in_job_row && !self.has_key_lock, ..self.rows() }
     }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use humantime::format_rfc3339_seconds;
+use humantime::{format_duration, format_rfc3339_seconds};
 
 use crate::{
     driver::retry::Failed,
@@ -25,7 +25,7 @@ const CREATE_LEDGER: &str = "select the right database; if the table is missing,
 ///
 /// | Has the closure run? | Variants |
 /// |---|---|
-/// | **No** | [`InvalidInterval`](Self::InvalidInterval), [`InvalidRetryTime`](Self::InvalidRetryTime), [`InvalidKey`](Self::InvalidKey), [`NoLedger`](Self::NoLedger), [`Ledger`](Self::Ledger), [`InvalidOptions`](Self::InvalidOptions), [`OutdatedLedger`](Self::OutdatedLedger), [`OtherKeyRunning`](Self::OtherKeyRunning), [`GivenUp`](Self::GivenUp) |
+/// | **No** | [`InvalidInterval`](Self::InvalidInterval), [`InvalidRetryTime`](Self::InvalidRetryTime), [`InvalidKey`](Self::InvalidKey), [`NoLedger`](Self::NoLedger), [`Ledger`](Self::Ledger), [`InvalidOptions`](Self::InvalidOptions), [`OutdatedLedger`](Self::OutdatedLedger), [`OtherKeyRunning`](Self::OtherKeyRunning), [`OtherWorkRunning`](Self::OtherWorkRunning), [`TwoSchedules`](Self::TwoSchedules), [`GivenUp`](Self::GivenUp) |
 /// | **Yes**, but the run's result could not be recorded | [`NotRecorded`](Self::NotRecorded), [`CommitFailed`](Self::CommitFailed) |
 /// | It depends on the inner error | [`Lock`](Self::Lock) |
 ///
@@ -39,7 +39,7 @@ const CREATE_LEDGER: &str = "select the right database; if the table is missing,
 /// # fn archive_old_carts(_: &mut MysqlConnection) -> QueryResult<usize> { todo!() }
 ///
 /// fn clean_up(conn: &mut PooledConnection<ConnectionManager<MysqlConnection>>) -> QueryResult<JobOutcome<usize>> {
-///     SingletonJob::new("shop:clean-up")?.once_for("2026-11-24").run(conn, |conn| archive_old_carts(conn))
+///     SingletonJob::new("shop:clean-up")?.once_for("2026-11-24").run_transaction(conn, |conn| archive_old_carts(conn))
 /// }
 ///
 /// fn needs_the_migration(error: diesel::result::Error) -> bool {
@@ -211,19 +211,12 @@ pub enum JobError {
         job: LockName,
     },
 
-    /// The key still has to be run, but the job's lock could not be acquired in time. The holder of the lock has not
-    /// started a run for this key. The closure has not run.
-    ///
-    /// This error is returned only by a job with [`wait_for_lock`](super::SingletonJob::wait_for_lock) or
-    /// [`lock_per_key`](super::SingletonJob::lock_per_key). Other jobs return [`Busy`](super::JobOutcome::Busy)
-    /// instead.
-    ///
-    /// The holder may be about to start this same key, because a run records its start just after it has acquired the
-    /// lock. So with a zero `wait_for_lock` and without `lock_per_key`, hosts that call in the same instant can get
-    /// this error. To avoid that, let them wait for a few seconds.
+    /// The key still has to be run, but the job's lock could not be acquired in time, and its holder is not running
+    /// this key. For example, the holder is running another key, a period, or the same job in another database. The
+    /// closure has not run.
     #[error(
-        "job `{job}` has not run for key {:?}: another run holds its lock{}; try again, wait longer, or use a lock per key \
-         on all machines",
+        "job `{job}` has not run for key {:?}: its lock is busy with other work{}; call it again, wait longer for the \
+         lock, or use a lock per key and per database on all machines",
         excerpt(.key),
         held_by(.holder),
         job = .job.escaped()
@@ -234,9 +227,43 @@ pub enum JobError {
         job: LockName,
         /// The key that has not run.
         key: String,
-        /// The session that holds the lock, or `None` if the lock had been released by the time the holder was looked
-        /// up, or if the lookup failed.
+        /// The session that holds the lock, or `None` if the lock had just been released.
         holder: Option<Box<SessionInfo>>,
+    },
+
+    /// The job is due for its period or interval, but its lock could not be acquired in time, and the holder is not
+    /// doing that work. For example, the holder is running a backfill, the previous period, or the same job in another
+    /// database. The closure has not run.
+    #[error(
+        "job `{job}` is due but has not run: its lock is busy with a key, an earlier period or another database{}; call \
+         it again, wait longer for the lock, or use a lock per database on all machines",
+        held_by(.holder),
+        job = .job.escaped()
+    )]
+    #[non_exhaustive]
+    OtherWorkRunning {
+        /// The job.
+        job: LockName,
+        /// The session that holds the lock, or `None` if the lock had just been released.
+        holder: Option<Box<SessionInfo>>,
+    },
+
+    /// The job is not due, but only because a schedule with shorter periods has recently run under the same name. As
+    /// long as both schedules are in use, this one may never run. The closure has not run.
+    ///
+    /// If you have replaced the shorter schedule, this error ends within two of its periods after its last run.
+    #[error(
+        "job `{job}` has not run: a schedule with periods of {} uses the same name, and its runs count for this one; \
+         give each schedule its own name; if you have replaced that schedule, this error ends within two of its periods",
+        format_duration(*.other),
+        job = .job.escaped()
+    )]
+    #[non_exhaustive]
+    TwoSchedules {
+        /// The job.
+        job: LockName,
+        /// The length of the other schedule's periods.
+        other: Duration,
     },
 
     /// The job is given up: all the attempts that are allowed for its current period, key or interval have been made
@@ -265,7 +292,8 @@ pub enum JobError {
 
 impl JobError {
     /// Returns whether the closure has run, or may have run. This is true for [`NotRecorded`](Self::NotRecorded) and
-    /// [`CommitFailed`](Self::CommitFailed). For [`Lock`](Self::Lock), it is the result of [`NamedLockError::work_ran`].
+    /// [`CommitFailed`](Self::CommitFailed). For [`Lock`](Self::Lock), it is the result of
+    /// [`NamedLockError::work_ran`].
     ///
     /// The result describes the call that created the error. If your closure passes on the error of a nested job or
     /// section, `work_ran` refers to the nested closure, and may be false even though your closure has run.
@@ -285,14 +313,18 @@ impl JobError {
 
     /// Returns `true` if the closure has not run and the same call may succeed later or on another connection.
     ///
-    /// Transient errors are [`OtherKeyRunning`](Self::OtherKeyRunning), some cases of [`Ledger`](Self::Ledger), and the
-    /// lock errors for which [`NamedLockError::is_transient`] is true. As with [`work_ran`](Self::work_ran), the result
-    /// describes the call that created the error, which may be a job or section nested inside your closure.
+    /// Transient errors are [`OtherKeyRunning`](Self::OtherKeyRunning), [`OtherWorkRunning`](Self::OtherWorkRunning),
+    /// some cases of [`Ledger`](Self::Ledger), and the lock errors for which [`NamedLockError::is_transient`] is
+    /// true. As with [`work_ran`](Self::work_ran), the result describes the call that created the error, which may
+    /// be a job or section nested inside your closure.
     #[must_use]
     pub fn is_transient(&self) -> bool {
         match self {
             Self::Lock(error) => error.is_transient(),
-            _ => matches!(self, Self::OtherKeyRunning { .. } | Self::Ledger { is_transient: true, .. }),
+            _ => matches!(
+                self,
+                Self::OtherKeyRunning { .. } | Self::OtherWorkRunning { .. } | Self::Ledger { is_transient: true, .. }
+            ),
         }
     }
 }

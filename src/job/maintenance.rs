@@ -23,7 +23,8 @@ impl SingletonJob {
     /// Makes the job due by marking its last run as waived. A waived run does not delay the next run.
     pub(super) async fn waive_last_run<D: Driver<C>, C>(&self, conn: &mut C) -> Result<(), JobError> {
         self.begin_maintenance::<D, C>(conn).await?;
-        let rows = Rows { with_job_row: self.depends_on_job_row(), ..self.rows() };
+        // A waiver in the job row would also make the job's period and all its other keys due.
+        let rows = Rows { with_job_row: self.key.is_none(), ..self.rows() };
         let Err(failed) = ledger::update::<D, C>(conn, &sql::make_due(rows)).await else { return Ok(()) };
         // The error may mean a missing table or a missing privilege, so try to read the table. If that works, only a
         // privilege is missing, and we return the server's error, which names the privilege.

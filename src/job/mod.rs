@@ -24,7 +24,7 @@
 // job with a ledger does the following:
 //
 // 1. `protocol` validates the options (`check`) and reads the ledger without a lock. The call ends here if the job is
-//    certainly not due.
+//    certainly not due. If the lock is busy, `contention` finds out whether its holder is doing the same work.
 // 2. With the lock held, `start` reads the ledger again, decides whether the job is due, and commits the start of the
 //    run.
 // 3. The closure runs. `run_transaction` first begins a transaction (see `section::shared_transaction`).
@@ -32,6 +32,7 @@
 //
 // # The other modules
 //
+// `error_text` and `redaction` prepare a closure's error for the ledger.
 // `sql` builds the statements, and `ledger` executes, retries and commits them. `row` interprets one row, with the help
 // of `flags` and `server_time`, and `snapshot` combines the rows of one job. `due` and `period` compute when a job is
 // due, without any I/O. `status`, `monitor` and `maintenance` implement the operations that don't run the job.
@@ -40,6 +41,7 @@
 #[cfg(feature = "blocking")]
 mod blocking;
 mod check;
+mod contention;
 mod due;
 mod end;
 mod error;
@@ -53,6 +55,7 @@ pub(crate) mod nonblocking;
 mod outcome;
 mod period;
 mod protocol;
+mod redaction;
 mod row;
 mod server_time;
 mod singleton;

@@ -43,7 +43,7 @@ use crate::{
 /// });
 ///
 /// async fn nightly(conn: &mut AsyncMysqlConnection) -> Result<(), JobError> {
-///     match NIGHTLY.run(conn, rebuild_report).await? {
+///     match NIGHTLY.run_transaction(conn, rebuild_report).await? {
 ///         JobOutcome::Ran(()) => println!("done"),
 ///         JobOutcome::Busy(_) | JobOutcome::NotDue { .. } => {}
 ///     }
@@ -181,8 +181,8 @@ impl SingletonJob {
         self.0.check()
     }
 
-    /// Runs `work` if the job is due and is not running elsewhere. The call does not wait for the lock, unless you set
-    /// [`wait_for_lock`](Self::wait_for_lock).
+    /// Runs `work` if the job is due and is not running elsewhere. The call does not wait for another run to end,
+    /// unless you set [`wait_for_lock`](Self::wait_for_lock).
     ///
     /// See the blocking [`SingletonJob::run`](crate::job::SingletonJob::run) for what is recorded in the ledger, and
     /// when. On a connection with a warm statement cache, a job with a ledger takes fifteen round trips for a run, or
@@ -344,7 +344,7 @@ impl SingletonJob {
             + 'a,
         'a: 'c,
     {
-        let job = job::SingletonJob { is_kept_alive: true, ..self.0.clone() };
+        let job = self.0.kept_alive();
         Self(job.clone()).run_with(conn, async move |conn, run| {
             let (watch, interval) = job.create_watch::<Nonblocking, C>(conn).await?;
             keep_alive_while(conn, interval, &watch, work(&watch, run)).await
@@ -530,16 +530,20 @@ where
 
 async fn acquire<P: AsyncAccess>(
     job: &job::SingletonJob,
-    conn: P,
-    (names, request): (Names, Request),
+    mut conn: P,
+    (names, mut request): (Names, Request),
 ) -> Result<ActiveSection<P>, Skip> {
-    let (mut conn, error) = match section::begin(conn, names, request).await {
-        Ok(active) => return Ok(active),
-        Err(failure) => failure.with_holder().await.into_parts(),
-    };
-    let mut conn = poison_on_drop(conn.connection());
-    let skip = job.not_acquired::<Nonblocking, P::Target>(&mut conn, error).await;
-    Err(disarm_poison(conn, skip))
+    let mut contention = None;
+    loop {
+        let error;
+        (conn, error) = match section::begin(conn, names.clone(), request.clone()).await {
+            Ok(active) => return Ok(active),
+            Err(failure) => failure.with_holder().await.into_parts(),
+        };
+        let mut polling = poison_on_drop(conn.connection());
+        let next = job.not_acquired::<Nonblocking, P::Target>(&mut polling, error, request, &mut contention).await;
+        request = disarm_poison(polling, next)?;
+    }
 }
 
 /// Records the start of a run. With `lock_per_key`, the caller holds only the key lock, so this function also holds the

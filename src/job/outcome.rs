@@ -32,15 +32,14 @@ use crate::session::{ConnectionId, SessionInfo};
 pub enum JobOutcome<T> {
     /// The closure ran in this call, had exclusive access until it finished, and returned this value.
     Ran(T),
-    /// The closure has not run, because another session holds the job's lock. That session is either running the job or
-    /// checking whether it is due.
+    /// The closure has not run, because another session is doing the same work: the same key, period or interval, in
+    /// the same database. That run may yet fail, or may just have failed. If the lock's holder is doing anything else,
+    /// the call returns an error instead.
+    ///
+    /// A job without a ledger can't tell what the holder is doing, and is busy whenever its lock is held.
     ///
     /// The value describes the holder of the lock, as far as the server shows it. It is `None` if the lock had been
     /// released by the time the holder was looked up, or if the lookup failed.
-    ///
-    /// **The holder may be running a different key of the job**, unless the job has
-    /// [`lock_per_key`](crate::job::SingletonJob::lock_per_key) or
-    /// [`wait_for_lock`](crate::job::SingletonJob::wait_for_lock).
     Busy(Option<SessionInfo>),
     /// The job is not due. The closure has not run.
     ///
@@ -144,7 +143,7 @@ pub enum JobState {
     Failed {
         /// When the run ended.
         ended: SystemTime,
-        /// The first 1,000 characters of the error's text.
+        /// The first 1,000 characters of the error's text, without the passwords of URLs.
         error: String,
     },
 }

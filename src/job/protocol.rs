@@ -42,6 +42,9 @@ use crate::{
 
 const MAX_PING_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The default idle limit of `run_kept_alive`, which is also that of the program `named-lock`.
+const KEPT_ALIVE_IDLE_LIMIT: Duration = Duration::from_secs(60);
+
 /// Why the closure does not run.
 pub(super) enum Skip {
     Busy(Option<Box<SessionInfo>>),
@@ -164,17 +167,22 @@ impl SingletonJob {
             return Ok(false);
         }
         self.check_format(&snapshot)?;
-        if let Verdict::NotDue(next) = self.verdict(&snapshot)
-            && self.deciding_rows(&snapshot).into_iter().flatten().all(|row| self.is_conclusive(row))
-        {
-            return Err(self.not_due(&snapshot, next));
-        }
+        self.skip_if_certainly_not_due(&snapshot)?;
         // The key may be running on a machine that holds the job's lock for the whole run. Check for that now, so that
         // we can report `Busy` without first waiting for the job's lock.
         if self.has_key_lock && self.wait.is_none() && snapshot.key.as_ref().is_some_and(|row| !row.has_ended()) {
             self.skip_if_running::<D, C>(conn).await?;
         }
         Ok(snapshot.autocommits())
+    }
+
+    /// Returns a [`Skip`] if `snapshot`, which was read without holding the lock, proves that the job is not due.
+    pub(super) fn skip_if_certainly_not_due(&self, snapshot: &Snapshot) -> Result<(), Skip> {
+        let is_certain = self.deciding_rows(snapshot).into_iter().flatten().all(|row| self.is_conclusive(row));
+        match self.verdict(snapshot) {
+            Verdict::NotDue(next) if is_certain => Err(self.not_due(snapshot, next)),
+            _ => Ok(()),
+        }
     }
 
     /// Returns whether a "not due" verdict that is based on `row` can be trusted, even though the row was read without
@@ -205,7 +213,9 @@ impl SingletonJob {
     /// run for its key.
     fn deciding_rows<'a>(&self, snapshot: &'a Snapshot) -> [Option<&'a Row>; 2] {
         let last = if self.policy.period.is_some() { snapshot.last_period() } else { snapshot.job.as_ref() };
-        [last, snapshot.key.as_ref()]
+        // A key that was made due does not wait for the interval.
+        let is_key_waived = snapshot.key.as_ref().is_some_and(|row| row.past_run().is_none());
+        [last.filter(|_| !is_key_waived), snapshot.key.as_ref()]
     }
 
     pub(super) fn verdict(&self, snapshot: &Snapshot) -> Verdict {
@@ -217,6 +227,9 @@ impl SingletonJob {
     /// succeed), this method also logs the error `GivenUp`. With `fail_if_given_up`, it returns that error instead.
     /// The caller must have ruled out that the last run is still running.
     pub(super) fn not_due(&self, snapshot: &Snapshot, next: Option<SystemTime>) -> Skip {
+        if let Some(other) = self.shorter_schedule(snapshot) {
+            return JobError::TwoSchedules { job: self.name().clone(), other }.into();
+        }
         if let Some(past) =
             self.relevant_row(snapshot).and_then(Row::past_run).filter(|&past| self.policy.gives_up(past))
         {
@@ -230,6 +243,24 @@ impl SingletonJob {
         Skip::NotDue(next)
     }
 
+    /// Returns the length of the periods of another schedule, if its runs keep this job from becoming due.
+    fn shorter_schedule(&self, snapshot: &Snapshot) -> Option<Duration> {
+        let row = snapshot.last_period().filter(|_| self.key.is_none())?;
+        self.policy.shorter_schedule(row.reader.now.0, row.past_run()?)
+    }
+
+    /// Returns the server's time, which needs a query only if `snapshot` has no rows.
+    pub(super) async fn clock<D: Driver<C>, C>(
+        &self,
+        conn: &mut C,
+        snapshot: &Snapshot,
+    ) -> Result<SystemTime, JobError> {
+        match snapshot.reader() {
+            Some(reader) => Ok(reader.now.0),
+            None => ledger::server_time::<D, C>(conn).await.map_err(|error| self.connection_error(error)),
+        }
+    }
+
     /// Returns [`Skip::Busy`] if the job's last run is still running.
     pub(super) async fn skip_if_running<D: Driver<C>, C>(&self, conn: &mut C) -> Result<(), Skip> {
         let holder = match self.last_run::<D, C>(conn).await? {
@@ -239,24 +270,14 @@ impl SingletonJob {
             _ => None,
         };
         ledger::end_read::<D, C>(conn, false).await.map_err(|failed| self.ledger_error(failed))?;
-        holder.map_or(Ok(()), |holder| Err(Skip::Busy(Some(holder.into()))))
+        holder.map_or(Ok(()), |holder| Err(Skip::Busy(Some(holder.for_error()))))
     }
 
-    /// Converts the error of a failed attempt to acquire a lock into a [`Skip`].
-    ///
-    /// A timeout normally means `Busy`. But the job's lock may be held for a different key. So for a key with
-    /// `wait_for_lock` or `lock_per_key`, the ledger decides between `Busy`, `NotDue` and `OtherKeyRunning`.
-    pub(super) async fn not_acquired<D: Driver<C>, C>(&self, conn: &mut C, error: NamedLockError) -> Skip {
-        let NamedLockError::Timeout { name, holder, .. } = error else { return JobError::from(error).into() };
-        let distinguishes_keys = name == self.job_lock() && (self.wait.is_some() || self.has_key_lock);
-        let Some(key) = self.key.clone().filter(|_| distinguishes_keys) else { return Skip::Busy(holder) };
-        if let Err(skip) = self.skip_if_running::<D, C>(conn).await {
-            return skip;
-        }
-        self.precheck::<D, C>(conn)
-            .await
-            .err()
-            .unwrap_or(JobError::OtherKeyRunning { job: self.name().clone(), key, holder }.into())
+    /// Returns the copy of the job that `run_kept_alive` runs. Its pings keep the session from being idle, so an idle
+    /// limit can only affect a host that has frozen or vanished.
+    pub(super) fn kept_alive(&self) -> Self {
+        let limit = self.lock.idle_limit.unwrap_or(KEPT_ALIVE_IDLE_LIMIT);
+        Self { is_kept_alive: true, ..self.clone().idle_limit(limit) }
     }
 
     /// Creates the [`Watch`] for `run_kept_alive`, and returns it together with the time between two pings.

@@ -152,6 +152,11 @@ impl Row {
         LockName::new(text(name)).ok()
     }
 
+    /// Returns the schedule of the row's run, which only the period row stores.
+    pub(super) fn periods(&self) -> Option<Periods> {
+        Periods::decode(&text(self.tracked.key_lock.as_ref()?))
+    }
+
     /// Returns corrected values for the columns `succeeded_at` and `failures`. The stored values don't include the
     /// result of an untracked run, or the given number of `abandoned` runs. `None` means that the column needs no
     /// correction.
@@ -180,7 +185,7 @@ impl Row {
             untracked => self.tracked.attempt.unwrap_or(0).saturating_add(untracked),
         };
         let took = self.ended.and_then(|ended| ended.0.duration_since(self.started.0).ok()).unwrap_or_default();
-        let periods = self.tracked.key_lock.as_ref().and_then(|stored| Periods::decode(&text(stored)));
+        let periods = self.periods();
         let past = PastRun { started: self.started.0, counts_from: self.counts_from.0, took, end, attempt, periods };
         (self.tracked.waived_run != Some(self.runs)).then_some(past)
     }

@@ -37,7 +37,7 @@ use crate::{error::NamedLockError, lock::NamedLock, name::LockName};
 /// });
 ///
 /// fn nightly(conn: &mut PooledConnection<ConnectionManager<MysqlConnection>>) -> QueryResult<()> {
-///     match NIGHTLY.run(conn, |conn| rebuild_report(conn))? {
+///     match NIGHTLY.run_transaction(conn, |conn| rebuild_report(conn))? {
 ///         JobOutcome::Ran(()) => println!("done"),
 ///         JobOutcome::Busy(_) | JobOutcome::NotDue { .. } => {}
 ///     }
@@ -75,9 +75,9 @@ use crate::{error::NamedLockError, lock::NamedLock, name::LockName};
 ///
 /// # What it does not promise
 ///
-/// * **A job is not guaranteed to run exactly once.** A run that fails or is killed has done a part of its work, and by
-///   default the job is immediately due again. You can change that with
-///   [`no_retry_after_failure`](Self::no_retry_after_failure) and
+/// * **Only the writes of [`run_transaction`](Self::run_transaction) take effect exactly once.** Any other run that
+///   fails or is killed has done a part of its work, and by default the job is immediately due again. You can change
+///   that with [`no_retry_after_failure`](Self::no_retry_after_failure) and
 ///   [`retry_abandoned_after`](Self::retry_abandoned_after).
 /// * **A run is not exclusive after its session has ended.** The server releases the lock when the session ends. Even
 ///   if the closure continues, the run counts as abandoned, and another machine may start the job. The first machine
@@ -85,8 +85,8 @@ use crate::{error::NamedLockError, lock::NamedLock, name::LockName};
 /// * **Options are not shared between machines.** If machines run the same job with different options, each machine
 ///   applies its own options.
 /// * **Jobs in different databases are not independent.** Each database has its own ledger, but a lock belongs to the
-///   whole server. If two applications with different databases use the same job name, one job is
-///   [`Busy`](super::JobOutcome::Busy) while the other runs. Use [`per_database`](Self::per_database) to separate them.
+///   whole server. If two applications with different databases use the same job name, one job can't run while the
+///   other does. Use [`per_database`](Self::per_database) to separate them.
 /// * **A job may end the session's transaction.** Writes to the ledger are always committed, regardless of the
 ///   session's settings. A job with a ledger therefore ends any transaction that Diesel does not know about, as the
 ///   next section explains.
@@ -151,7 +151,7 @@ impl SingletonJob {
     /// # use diesel_named_lock::job::{JobError, JobOutcome, SingletonJob};
     /// # fn clean_up(_: &mut MysqlConnection) -> Result<u32, JobError> { Ok(0) }
     /// # fn run(conn: &mut MysqlConnection) -> Result<(), JobError> {
-    /// if let JobOutcome::Ran(removed) = SingletonJob::new("shop:clean-up")?.run(conn, |conn| clean_up(conn))? {
+    /// if let JobOutcome::Ran(removed) = SingletonJob::new("shop:clean-up")?.run_transaction(conn, |conn| clean_up(conn))? {
     ///     println!("{removed} removed");
     /// }
     /// # Ok(())
@@ -185,8 +185,8 @@ impl SingletonJob {
     /// A run counts for the period in which it starts. If nobody calls the job during a period, that period is skipped
     /// and is not run later.
     ///
-    /// **[Each schedule needs its own name](crate::docs::jobs#one-name-for-each-schedule).** If an hourly job and a
-    /// daily job share a name, each hourly run also counts for the daily job, which may then never run.
+    /// If you change the length of the period, the last run counts for whichever new period contains its start. After a
+    /// change to a longer period, calls may fail with [`JobError::TwoSchedules`] for up to two of the old periods.
     ///
     /// Your timer may fire early by up to a tenth of the period, but by no more than 10 seconds. Such a call holds the
     /// lock and waits until the next period begins on the server's clock, so the closure never starts before its
@@ -204,7 +204,8 @@ impl SingletonJob {
     /// at 02:00 UTC, and an offset of 4 days makes weekly periods begin on Monday instead of Thursday.
     ///
     /// If you change the offset of an existing job, its last run is assigned to one of the new periods: the one that
-    /// overlaps most with the run's original period. The next run therefore moves by at most half a period.
+    /// overlaps most with the run's original period. The next run therefore moves by at most half a period. If it
+    /// moves across midnight UTC, the date of `period.start` skips or repeats a day.
     ///
     /// Defaults to zero.
     ///
@@ -236,12 +237,14 @@ impl SingletonJob {
 
     /// Limits the job to one successful run for this key, such as a date or the number of an order.
     ///
-    /// All keys of a job share one lock. While the job runs for one key, a call for any other key that is due returns
-    /// [`Busy`](super::JobOutcome::Busy), **even if nobody is running that other key**. Unless you will call the job
-    /// again later, add [`lock_per_key`](Self::lock_per_key) or [`wait_for_lock`](Self::wait_for_lock).
+    /// All keys of a job share one lock. While the job runs for one key, a call for any other key that is due fails
+    /// with [`JobError::OtherKeyRunning`]. To avoid that, add [`lock_per_key`](Self::lock_per_key) or
+    /// [`wait_for_lock`](Self::wait_for_lock).
     ///
     /// If the job also has [`at_most_every`](Self::at_most_every), it runs only when both the key and the interval
-    /// allow a run.
+    /// allow a run. The interval counts from the job's last run, but if the job also has periods, runs for keys without
+    /// `at_most_every` don't count. If that last run has failed, the key's run counts as its retry: it is due at once
+    /// by default, and otherwise as the retry options allow.
     ///
     /// The key must be 1 to [`MAX_KEY_BYTES`](Self::MAX_KEY_BYTES) bytes long. Otherwise [`run`](Self::run) returns an
     /// error before any I/O.
@@ -256,8 +259,7 @@ impl SingletonJob {
         self
     }
 
-    /// Gives each [key](Self::once_for) its own lock. Different keys can then run in parallel, and
-    /// [`Busy`](super::JobOutcome::Busy) refers to the key that you asked for.
+    /// Gives each [key](Self::once_for) its own lock. Different keys can then run in parallel.
     ///
     /// While a run records its start, it also briefly holds the job's lock, which is common to all keys. This prevents
     /// two runs for the same key when only some machines use `lock_per_key`. A machine without the option holds the
@@ -280,7 +282,7 @@ impl SingletonJob {
 
     /// Gives the job separate locks in each database, just as each database has a separate ledger. Another database on
     /// the server, such as your staging database, may have a job of the same name. With this option, that job no longer
-    /// makes this job [`Busy`](super::JobOutcome::Busy).
+    /// keeps this job from running.
     ///
     /// By default, the lock has the job's name and belongs to the whole server.
     ///
@@ -298,16 +300,15 @@ impl SingletonJob {
     /// Makes a call wait up to `timeout` for the lock, and then run the job if it is still due. `Duration::MAX` waits
     /// forever.
     ///
-    /// By default, a call does not wait.
+    /// By default, a call does not wait for another run to end. If the wait times out, the call returns
+    /// [`Busy`](super::JobOutcome::Busy) or an error, as it would have without this option.
+    ///
+    /// A call occupies its connection while it waits, so a few jobs with long waits can use up a pool.
     ///
     /// With [`once_per`](Self::once_per), choose a timeout that expires well before the call's
     /// [period](crate::docs::jobs#periods) ends. A call that gets the lock in the next period, or up to 10 seconds
     /// before it, runs the job for that period, even if another host has just finished a run. That period's own run is
     /// then skipped.
-    ///
-    /// For a job with a key, this option also changes the result when the lock is not acquired in time, even if
-    /// `timeout` is zero. The call returns [`Busy`](super::JobOutcome::Busy) only if the same key is running elsewhere.
-    /// If the key still has to be run, the call returns [`JobError::OtherKeyRunning`].
     pub fn wait_for_lock(mut self, timeout: Duration) -> Self {
         self.wait = Some(timeout);
         self
@@ -316,7 +317,8 @@ impl SingletonJob {
     /// Sets how long the server keeps the lock of a host that has vanished. After that, the run is abandoned and
     /// another host can take over.
     ///
-    /// Defaults to the session's `wait_timeout`, usually 8 hours. A longer `limit` never raises that timeout.
+    /// Defaults to one minute for [`run_kept_alive`](Self::run_kept_alive). For the other methods, it defaults to the
+    /// session's `wait_timeout`, usually 8 hours. A longer `limit` never raises that timeout.
     ///
     /// **A closure that leaves its connection idle for longer than `limit` also loses the lock**, unless you use
     /// [`run_kept_alive`](Self::run_kept_alive). As with [`NamedLock::idle_limit`], `limit` must be from 1 second to

@@ -95,10 +95,7 @@ impl SingletonJob {
         let mut last = None;
         loop {
             let snapshot = self.read_if_due::<D, C>(conn, autocommits).await?;
-            let clock = match snapshot.reader() {
-                Some(reader) => reader.now.0,
-                None => ledger::server_time::<D, C>(conn).await.map_err(|error| self.connection_error(error))?,
-            };
+            let clock = self.clock::<D, C>(conn, &snapshot).await?;
             // `SET timestamp` freezes a session's clock, which would make us wait forever. If the clock has not moved
             // since the last iteration, add up our own pauses instead.
             let now = last.filter(|&(last_clock, _)| last_clock == clock).map_or(clock, |(_, after_pause)| after_pause);

@@ -1,7 +1,5 @@
 //! Follows the advice that the program's messages and the guides give for jobs and missing tables.
 
-use std::fs;
-
 use diesel::connection::SimpleConnection;
 use testkit::{
     common::{get_lock, release_lock},
@@ -68,7 +66,9 @@ fn running_true_records_a_success_that_was_not_recorded() {
         let record = format!("{once} -n true");
         // A wait for the lock could last into the next period, and `-E 0` would hide that nothing was recorded.
         assert_eq!(get_lock(&mut conn, &job.0.name, 60), Some(1));
-        assert_one_message(&job.assert_run(&record, 75, ""), "held by");
+        let busy = job.start("run", &record).finish();
+        assert_ne!(busy.status, 0);
+        assert_one_message(&busy.stderr, "held by");
         release_lock(&mut conn, &job.0.name);
         assert_guide_says(&ended.stderr, &["`named-lock jobs NAME`, shows the run as succeeded"]);
         let is_recorded = || job.start("jobs", "").finish().stdout.contains("succeeded");
@@ -187,25 +187,4 @@ fn a_redo_of_a_script_is_recorded_only_if_env_follows_all_options() {
     }
     job.assert_run(&format!("--once-for redo-1 {command}"), 0, "START");
     job.assert_run(&format!("--once-for redo-1 {command}"), 75, "");
-}
-
-#[test]
-fn after_a_switch_from_periods_to_keys_monitoring_sees_the_empty_run_only_if_it_follows_the_delete() {
-    let guide = fs::read_to_string("docs/jobs.md").unwrap();
-    let (_, section) = guide.split_once("### Switching from periods to keys").unwrap();
-    let sql = section.split("```").nth(1).and_then(|block| block.strip_prefix("sql")).expect("the SQL");
-    for (deletes_first, monitoring) in [(true, 0), (false, 2)] {
-        let job = Job::new();
-        job.assert_run("--once-per 36500d true", 0, "");
-        job.let_hours_pass(48);
-        let delete = || {
-            let sql = sql.replace("shop:nightly-report", &job.0.name);
-            job.0.connect().batch_execute(&format!("SET autocommit = 0; {sql}")).unwrap();
-        };
-        deletes_first.then(delete);
-        job.assert_run("--once-for today true", 0, "");
-        (!deletes_first).then(delete);
-        job.assert_run("--once-for today echo repeated", 75, "");
-        assert_eq!(job.start("jobs", "--success-within 26h").status(), monitoring, "deletes first: {deletes_first}");
-    }
 }

@@ -9,6 +9,9 @@ use crate::{fixture::*, run_as_job::Job};
 /// Time limits that outlast the winner's pause. The winner finds the lock free, so they don't change what it does.
 pub const WINNERS_LIMITS: &str = "-w 1h --idle-limit 1h";
 
+/// The key of the period's row, `#named-lock:period`, as each read of a job's rows sends it: in hexadecimal.
+const IN_EACH_READ: &str = "236E616D65642D6C6F636B3A706572696F64";
+
 /// A call that is paused until the test resumes its network.
 pub struct Host {
     pub program: Program,
@@ -27,11 +30,11 @@ impl Host {
 
 /// Starts a winner and a loser, and returns them in that order. `start` gets the URL that the call must use.
 ///
-/// The winner is paused between its lock and the record of its start. The loser ends its transaction before each new
-/// read of the key's status, and is paused before the second of those reads. So the loser's wait for the start can't
+/// The winner is paused between its lock and the record of its start. The loser reads the ledger once before it
+/// requests the lock, and is paused before its second read after that. So the loser's wait for the start can't
 /// expire on a busy machine before the test has let the winner continue.
 pub fn race(server: &Server, database: &str, mut start: impl FnMut(&str) -> Program) -> [Host; 2] {
-    [("INSERT INTO", 0), ("ROLLBACK AND NO CHAIN NO RELEASE", 1)].map(|(statement, skip)| {
+    [("INSERT INTO", 0), (IN_EACH_READ, 2)].map(|(statement, skip)| {
         let network = Proxy::to(server);
         network.partition_at(statement, skip);
         let program = start(&network.url().replace("/test", &format!("/{database}")));
@@ -81,22 +84,28 @@ fn an_earlier_failure_in_the_ledger_does_not_end_the_losers_wait() {
 }
 
 #[test]
-fn the_loser_exits_with_75_and_makes_no_attempt_if_the_winner_has_failed() {
+fn the_loser_makes_no_attempt_if_the_winner_has_failed() {
     let job = Job::new();
-    let [winner, mut loser] = race_for_key(&job, "-n", "-E0", "exit 3");
+    let [winner, loser] = race_for_key(&job, "-n", "-E0", "exit 3");
     winner.assert_ends(3, "ready\n");
-    loser.network.resume();
-    let ended = loser.program.finish();
-    assert_eq!((ended.status, &*ended.stdout), (75, ""));
-    assert_one_message(&ended.stderr, "has not run for key \"v1\"");
+    loser.assert_ends(0, "");
 }
 
 #[test]
-fn the_loser_exits_with_75_if_its_connection_breaks() {
+fn the_loser_fails_if_its_connection_breaks() {
     let job = Job::new();
     let [_winner, mut loser] = race_for_key(&job, "-n", "-E0", "true");
     loser.network.reset();
     let ended = loser.program.finish();
-    assert_eq!(ended.status, 75);
-    assert_one_message(&ended.stderr, "has not run for key \"v1\"");
+    assert_eq!(ended.status, 69);
+    assert_one_message(&ended.stderr, "nothing has run");
+}
+
+#[test]
+fn a_period_that_is_due_fails_despite_a_conflict_exit_code_of_0_while_a_backfill_runs() {
+    let job = Job::new();
+    let _backfill = job.start_running("--once-for monday");
+    let ended = job.start("run", "-n -E0 --once-per 1d echo ran").finish();
+    assert!(ended.status != 0 && ended.stdout.is_empty(), "{ended:?}");
+    assert_one_message(&ended.stderr, "held by connection");
 }

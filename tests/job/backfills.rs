@@ -142,3 +142,29 @@ fn a_job_with_only_keys_updates_a_status_that_was_recorded_without_flags() {
     assert_runs(&key, &mut conn);
     assert_eq!(database.health(&job), (Some(now), 0));
 }
+
+#[test]
+fn making_a_key_with_an_interval_due_runs_that_key_at_once_and_nothing_else() {
+    let database = database_with_ledger();
+    let mut conn = database.connect();
+    for schedule in [SingletonJob::once_per, SingletonJob::at_most_every] {
+        for order in [[0, 1], [1, 0]] {
+            let job = job("redo");
+            let jobs = [schedule(job.clone(), DAY), job.clone().once_for("monday").at_most_every(DAY)];
+            for (day, index) in (0..).zip(order) {
+                set_clock(&mut conn, day * DAY);
+                assert_runs(&jobs[index], &mut conn);
+            }
+            let [nightly, key] = jobs;
+            // After a backfill on the second day, that day's period has had no run yet.
+            let _ = run(&nightly, &mut conn).unwrap();
+            key.make_due(&mut conn).unwrap();
+            let others = [nightly, job.once_for("tuesday").at_most_every(DAY)];
+            for _ in ["before the key's run", "after it"] {
+                assert!(others.iter().all(|other| run(other, &mut conn).unwrap() != RAN), "{others:?}");
+                let _ = run(&key, &mut conn).unwrap();
+                assert_eq!(database.status(&key).runs, 2);
+            }
+        }
+    }
+}

@@ -231,3 +231,25 @@ fn with_custom_instrumentation_the_next_run_can_execute_a_cached_statement_that_
         assert_eq!(job.run(&mut conn, succeeding_query), Ok(JobOutcome::Ran(1.0)));
     });
 }
+
+#[test]
+fn the_password_of_a_url_is_hidden_in_the_ledger_but_not_from_the_caller() {
+    let database = database_with_ledger();
+    let mut conn = database.connect();
+    let padding = "x".repeat(980);
+    for (message, stored) in [
+        (
+            "no route to mysql://app:s3cret@db.example/shop".to_owned(),
+            "no route to mysql://app:***@db.example/shop".to_owned(),
+        ),
+        (format!("{padding} mysql://app:s3cret-s3cret@db"), format!("{padding} mysql://app:***@db")),
+    ] {
+        let job = job("secret").once_for(1).lock_per_key();
+        let error = job.run(&mut conn, |_| Err::<(), _>(anyhow::anyhow!(message.clone()))).unwrap_err();
+        assert_eq!(error.to_string(), message);
+        for job in [SingletonJob::new(job.name()).unwrap(), job] {
+            let state = database.status(&job).state;
+            assert!(matches!(&state, JobState::Failed { error, .. } if *error == stored), "{state:?}");
+        }
+    }
+}

@@ -1,11 +1,14 @@
 //! Tests runs that last longer than `wait_timeout` or the idle limit, and hosts that become unreachable during a run.
 
-use std::time::Duration;
+use std::{sync::mpsc, time::Duration};
 
 use diesel::{connection::SimpleConnection, prelude::*};
-use diesel_named_lock::{NamedLockError, job::JobError};
+use diesel_named_lock::{
+    NamedLockError,
+    job::{JobError, JobOutcome},
+};
 use log::Level;
-use testkit::{backend::DbConnection, common::*, logged::logged, proxy::Proxy};
+use testkit::{backend::DbConnection, common::*, hooks::before_each_statement, logged::logged, proxy::Proxy};
 
 use crate::database::*;
 
@@ -85,4 +88,17 @@ fn the_log_names_the_idle_limit_if_the_next_statement_of_the_closure_fails() {
         entries.iter().any(|entry| entry.level == Level::Warn && entry.text.contains("idle limit of")),
         "{entries:?}"
     );
+}
+
+#[test]
+fn only_a_run_that_is_kept_alive_has_an_idle_limit_by_default_and_an_explicit_limit_wins() {
+    let (mut conn, job, (sender, sent)) = (connect(), job("default_limit"), mpsc::channel());
+    conn.set_instrumentation(before_each_statement(move |sql| drop(sender.send(sql.to_owned()))));
+    for (job, seconds) in [(job.clone(), 60), (job.clone().idle_limit(HOUR), 3600)] {
+        assert_eq!(job.run_kept_alive(&mut conn, |_, _| Ok::<_, JobError>(())).unwrap(), RAN);
+        let sets = Vec::from_iter(sent.try_iter().filter(|sql| sql.starts_with("SET") && sql.contains("wait_timeout")));
+        assert!(sets[0].contains(&format!("{seconds},")), "{sets:?}");
+    }
+    let read = |conn: &mut _| Ok::<_, JobError>(number(conn, "SELECT CAST(@@wait_timeout AS SIGNED) AS number"));
+    assert_eq!(job.run(&mut conn, read).unwrap(), JobOutcome::Ran(read(&mut connect()).unwrap()));
 }

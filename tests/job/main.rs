@@ -4,6 +4,7 @@
 mod backfills;
 mod bad_input;
 mod clock;
+mod contention;
 mod cost;
 mod cutting;
 mod database;
@@ -28,6 +29,7 @@ mod periods;
 mod processes;
 mod repair;
 mod retries;
+mod schedules;
 mod sessions;
 mod simulation;
 mod status;

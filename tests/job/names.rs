@@ -2,7 +2,7 @@
 
 use diesel_named_lock::{
     LockName,
-    job::{JobOutcome, SingletonJob},
+    job::{JobError, SingletonJob},
 };
 
 use testkit::common::*;
@@ -47,10 +47,10 @@ fn the_longest_names_and_keys_fit() {
 }
 
 #[test]
-fn a_job_is_busy_while_another_program_holds_the_lock_of_the_same_name() {
+fn a_job_can_not_run_while_another_program_holds_the_lock_of_the_same_name() {
     let (database, job) = (database_with_ledger(), job("lock").at_most_every(HOUR));
     let elsewhere = hold_elsewhere(job.name().as_str());
-    let outcome = run(&job, &mut database.connect()).unwrap();
-    let JobOutcome::Busy(Some(holder)) = outcome else { panic!("{outcome:?}") };
+    let error = run(&job, &mut database.connect()).unwrap_err();
+    let JobError::OtherWorkRunning { holder: Some(holder), .. } = error else { panic!("{error:?}") };
     assert_eq!(holder.connection_id, elsewhere.id);
 }

@@ -79,11 +79,11 @@ async fn a_job_that_a_task_has_run_is_not_due_for_blocking_or_async_callers() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_is_busy_while_another_session_holds_its_lock() {
+async fn a_job_fails_while_another_session_holds_its_lock_for_other_work() {
     let (database, job) = (database_with_ledger(), hourly("busy"));
     let elsewhere = hold_elsewhere(job.name().as_str());
-    match run(&job, &mut connect_to(&database.tcp_url()).await).await.unwrap() {
-        JobOutcome::Busy(Some(holder)) => assert_eq!(holder.connection_id.get(), elsewhere.id),
+    match run(&job, &mut connect_to(&database.tcp_url()).await).await.unwrap_err() {
+        JobError::OtherWorkRunning { holder: Some(holder), .. } => assert_eq!(holder.connection_id.get(), elsewhere.id),
         other => panic!("{other:?}"),
     }
 }

@@ -21,7 +21,7 @@ fn is_not_due(outcome: &JobOutcome<()>) -> bool {
 }
 
 #[test]
-fn while_another_session_holds_its_lock_a_job_is_busy_only_if_it_is_due() {
+fn while_another_session_holds_its_lock_a_job_fails_only_if_it_is_due() {
     let database = database_with_ledger();
     for job in [job("interval").at_most_every(HOUR), job("key").once_for(1), job("period").once_per(DAY)] {
         let mut conn = database.connect();
@@ -32,8 +32,10 @@ fn while_another_session_holds_its_lock_a_job_is_busy_only_if_it_is_due() {
         let elsewhere = hold_elsewhere(job.name().as_str());
         assert_eq!(run(&job, &mut conn).unwrap(), not_due);
         job.make_due(&mut conn).unwrap();
-        match run(&job, &mut conn).unwrap() {
-            JobOutcome::Busy(Some(holder)) => assert_eq!(holder.connection_id, elsewhere.id),
+        match run(&job, &mut conn).unwrap_err() {
+            JobError::OtherWorkRunning { holder, .. } | JobError::OtherKeyRunning { holder, .. } => {
+                assert_eq!(holder.unwrap().connection_id, elsewhere.id);
+            }
             other => panic!("{other:?}"),
         }
     }

@@ -58,7 +58,6 @@ fn a_timer_at_uneven_times_runs_at_each_tick_only_if_each_has_its_own_period() {
 /// A session's clock can't be set during its wait, so the waiters' clocks already show the end of a one-hour wait.
 #[test]
 fn a_waiting_host_repeats_the_job_if_its_wait_ends_in_the_next_period() {
-    assert!(include_str!("../../docs/jobs.md").contains("use eight-hour periods"));
     let database = database_with_ledger();
     let mut conn = database.connect();
     for (period, repeats) in [(HOUR, 1), (8 * HOUR, 0)] {
@@ -174,10 +173,11 @@ fn a_retry_after_the_offset_is_increased_belongs_to_the_same_day() {
 fn after_a_change_of_the_period_length_a_run_counts_for_the_period_in_which_it_started() {
     let database = database_with_ledger();
     let mut conn = database.connect();
-    set_clock(&mut conn, 20 * HOUR);
-    for (old, new, next) in [(HOUR, DAY, DAY), (DAY, HOUR, 21 * HOUR)] {
+    for (old, new, now, next) in [(HOUR, DAY, 22 * HOUR, DAY), (DAY, HOUR, 20 * HOUR, 21 * HOUR)] {
         let job = job("length").once_per(old);
+        set_clock(&mut conn, 20 * HOUR);
         assert_runs(&job, &mut conn);
+        set_clock(&mut conn, now);
         assert_eq!(run(&job.once_per(new), &mut conn).unwrap(), not_before(time(next)));
     }
 }
@@ -217,10 +217,14 @@ fn a_call_may_be_early_by_a_tenth_of_the_period_but_by_no_more_than_ten_seconds(
         assert_runs(&job, &mut conn);
         set_clock(&mut conn, period - tolerance - SECOND / 1000);
         assert_eq!(run(&job, &mut conn).unwrap(), not_before(time(period)));
-        // A job with a period tries to acquire its lock only if it is due, so `Busy` shows that the job is due.
-        let _held = hold_elsewhere(job.name().as_str());
+        // A job with a period tries to acquire its lock only if it is due, so this error shows that the job is due.
+        assert_eq!(get_lock(&mut conn, job.name().as_str(), 0), Some(1));
         set_clock(&mut conn, period - tolerance);
-        assert!(matches!(run(&job, &mut conn), Ok(JobOutcome::Busy(_))));
+        let refused = run(&job, &mut conn);
+        assert!(
+            matches!(refused, Err(JobError::Lock(diesel_named_lock::NamedLockError::AlreadyHeld { .. }))),
+            "{refused:?}"
+        );
     }
 }
 

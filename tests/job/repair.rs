@@ -90,7 +90,7 @@ fn an_empty_run_does_not_wait_for_the_lock_and_leaves_the_next_period_due() {
     let (mut conn, mut other_host) = (database.connect(), database.connect());
     assert_eq!(get_lock(&mut other_host, job.name().as_str(), 60), Some(1));
     set_clock(&mut conn, DAY - MINUTE);
-    assert!(matches!(run(&plain, &mut conn), Ok(JobOutcome::Busy { .. })));
+    assert!(matches!(run(&plain, &mut conn), Err(JobError::OtherWorkRunning { .. })));
     release_lock(&mut other_host, job.name().as_str());
     set_clock(&mut conn, DAY);
     assert_eq!(assert_runs(&job, &mut conn).period, Some(time(DAY)..time(2 * DAY)));

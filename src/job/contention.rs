@@ -1,0 +1,160 @@
+//! Decides what a call returns if another session holds the job's lock.
+//!
+//! `Busy` tells the caller that it need not care about the work, so the holder must be doing the same work: the same
+//! key, period or interval, in the same database. Only the ledger shows that. But a run records its start after it has
+//! acquired the lock, so a holder that the ledger does not show yet gets some time to appear there.
+
+use std::time::{Duration, Instant};
+
+use super::{
+    due::Verdict, error::JobError, ledger, protocol::Skip, row::Row, singleton::SingletonJob, snapshot::Snapshot,
+};
+use crate::{
+    driver::Driver,
+    error::NamedLockError,
+    name::LockName,
+    section::{
+        acquire::Request,
+        queries::{describe_session, who_holds},
+    },
+    session::{ConnectionId, SessionInfo},
+};
+
+/// How long a holder may take to record its start, apart from any wait that the protocol imposes on it.
+const START_TIME: Duration = Duration::from_secs(2);
+
+/// The limit for a whole call, however often the holder changes. A holder may first wait for 10 seconds, either until
+/// its period begins or for the job's lock.
+const LONGEST_WAIT: Duration = Duration::from_secs(12);
+
+const POLL_PAUSE: Duration = Duration::from_millis(25);
+
+/// What a call has seen since its first request for a lock timed out.
+pub(super) struct Contention {
+    began: Instant,
+    /// The session that held the lock at the last poll.
+    holder: Option<ConnectionId>,
+    /// Since when `holder` has been free to record its start.
+    could_start_since: Instant,
+    /// How many runs had ended in the work's row at the first poll.
+    ended_runs: Option<u64>,
+}
+
+impl SingletonJob {
+    /// Handles a failed request for a lock. Returns another request, which does not wait, if the lock has become free
+    /// and nobody has attempted the work in the meantime. `contention` must be `None` after a call's first request.
+    pub(super) async fn not_acquired<D: Driver<C>, C>(
+        &self,
+        conn: &mut C,
+        error: NamedLockError,
+        request: Request,
+        contention: &mut Option<Contention>,
+    ) -> Result<Request, Skip> {
+        let NamedLockError::Timeout { name, holder, .. } = error else { return Err(JobError::from(error).into()) };
+        if !self.has_ledger() {
+            return Err(Skip::Busy(holder));
+        }
+        let now = Instant::now();
+        let seen =
+            contention.get_or_insert(Contention { began: now, holder: None, could_start_since: now, ended_runs: None });
+        while self.poll::<D, C>(conn, &name, holder.as_deref(), seen).await? {
+            D::pause(POLL_PAUSE).await;
+        }
+        let at_once = self.lock.clone().no_wait().request().map_err(JobError::from)?;
+        Ok(Request { idle_limit: request.idle_limit, ..at_once })
+    }
+
+    /// Reads the holder of `lock` and the ledger once. Returns whether the lock is still held, unless the call has its
+    /// result. `first_holder` is the session that held the lock when the request failed.
+    async fn poll<D: Driver<C>, C>(
+        &self,
+        conn: &mut C,
+        lock: &LockName,
+        first_holder: Option<&SessionInfo>,
+        seen: &mut Contention,
+    ) -> Result<bool, Skip> {
+        let busy = || Skip::Busy(first_holder.cloned().map(Box::new));
+        // Take the time before the reads, so that the last read is recent even if this process stalls.
+        let polled = Instant::now();
+        let holder = self.holder_of::<D, C>(conn, lock).await?;
+        let mut snapshot = self.committed_snapshot::<D, C>(conn).await?;
+        if self.row_of_same_work(&snapshot).is_some_and(|row| !row.has_ended()) {
+            self.skip_if_running::<D, C>(conn).await?;
+            // The run may have ended since the first read, so read its result.
+            snapshot = self.committed_snapshot::<D, C>(conn).await?;
+        }
+        // Under `READ UNCOMMITTED`, the holder's run may show an end that has yet to be committed.
+        let may_be_ending = |row: &Row| !row.reader.reads_committed && holder == Some(row.connection_id.into());
+        if self.row_of_same_work(&snapshot).is_some_and(may_be_ending) {
+            return Err(busy());
+        }
+        self.skip_if_certainly_not_due(&snapshot)?;
+        let ended_runs =
+            self.relevant_row(&snapshot).map_or(0, |row| row.runs.saturating_sub((!row.has_ended()).into()));
+        if ended_runs > *seen.ended_runs.get_or_insert(ended_runs) && self.row_of_same_work(&snapshot).is_some() {
+            // The holder has attempted this work and failed. If we went on to acquire the lock, hosts that call in the
+            // same instant would use up one attempt each.
+            return Err(busy());
+        }
+        if holder != seen.holder || self.may_delay_start::<D, C>(conn, lock, &snapshot).await? {
+            (seen.holder, seen.could_start_since) = (holder, Instant::now());
+        }
+        if polled < seen.could_start_since + START_TIME && polled < seen.began + LONGEST_WAIT {
+            return Ok(holder.is_some());
+        }
+        if let Verdict::NotDue(next) = self.verdict(&snapshot) {
+            return Err(self.not_due(&snapshot, next));
+        }
+        let holder = match holder {
+            Some(holder) => Some(describe_session::<D, C>(conn, holder).await.map_err(JobError::from)?.for_error()),
+            None => None,
+        };
+        let job = self.name().clone();
+        Err(Skip::Error(match self.key.clone() {
+            Some(key) => JobError::OtherKeyRunning { job, key, holder },
+            None => JobError::OtherWorkRunning { job, holder },
+        }))
+    }
+
+    /// Returns the row of this job's key, periods or interval, if its last run was for the work that is asked for now.
+    fn row_of_same_work<'a>(&self, snapshot: &'a Snapshot) -> Option<&'a Row> {
+        self.relevant_row(snapshot).filter(|row| match (&self.key, self.policy.periods()) {
+            (Some(_), _) => true,
+            (None, Some(periods)) => {
+                row.periods().is_none_or(|recorded| recorded.length == periods.length)
+                    && periods.of_run(row.started.0, row.periods()).end > periods.at(row.reader.now.0).start
+            }
+            (None, None) => row.flags().is_none_or(|flags| !flags.is_for_key && !flags.is_for_period),
+        })
+    }
+
+    /// Returns whether a holder of `lock` that is about to do the same work would have to wait before it records its
+    /// start: for its period to begin, or for the job's lock.
+    async fn may_delay_start<D: Driver<C>, C>(
+        &self,
+        conn: &mut C,
+        lock: &LockName,
+        snapshot: &Snapshot,
+    ) -> Result<bool, JobError> {
+        if let Some(periods) = self.policy.periods() {
+            let now = self.clock::<D, C>(conn, snapshot).await?;
+            return Ok(now < periods.at(now).start);
+        }
+        Ok(*lock != self.job_lock() && self.holder_of::<D, C>(conn, &self.job_lock()).await?.is_some())
+    }
+
+    async fn holder_of<D: Driver<C>, C>(
+        &self,
+        conn: &mut C,
+        lock: &LockName,
+    ) -> Result<Option<ConnectionId>, JobError> {
+        Ok(who_holds::<D, C>(conn, lock).await.map_err(|error| self.connection_error(error))?.holder)
+    }
+
+    /// Reads the job's rows, and ends the transaction that the read may have begun, so that the next read is not stale.
+    async fn committed_snapshot<D: Driver<C>, C>(&self, conn: &mut C) -> Result<Snapshot, JobError> {
+        let snapshot = self.snapshot::<D, C>(conn).await?;
+        ledger::end_read::<D, C>(conn, snapshot.autocommits()).await.map_err(|failed| self.ledger_error(failed))?;
+        Ok(snapshot)
+    }
+}
