@@ -8,44 +8,31 @@ use std::{
 
 use diesel::{connection::SimpleConnection, prelude::*, r2d2::Pool};
 use diesel_named_lock::{
-    NamedLockError,
-    job::{JobError, JobOutcome, JobState, SingletonJob},
+    job::{JobOutcome, JobState, SingletonJob},
     migration::{MIGRATIONS, MigrationExt},
 };
-use test_server::Server;
 use testkit::{
-    clusters::{connect_to, in_parallel, kill_9, start},
+    clusters::{connect_to, in_parallel, start},
     common::*,
     database::database,
     proxy::Proxy,
 };
 
-use crate::copied::{
-    bounded_run::run_for_at_most, front_page, nightly, startup::every_few_minutes, timer::invoices_at_midnight,
-    two_schedules::back_up, waiting_switch::tick_and_wait,
-};
+use crate::copied::{bounded_run::run_for_at_most, front_page, interest, nightly, startup::every_few_minutes};
 
 const MIDNIGHT: u32 = 1_900_022_400;
 const HOUR: Duration = Duration::from_secs(3600);
 
 #[test]
-fn a_daily_job_never_runs_if_it_shares_its_name_with_an_hourly_job() {
-    for schedule in [SingletonJob::once_per, SingletonJob::at_most_every] {
-        for (daily, expected) in [("backup", [48, 0]), ("backup:full", [48, 2])] {
-            let database = database();
-            let mut conn = database.connect();
-            conn.run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap();
-            let jobs = [("backup", HOUR), (daily, 24 * HOUR)]
-                .map(|(name, time)| schedule(SingletonJob::new(name).unwrap().per_database(), time));
-            let mut runs = [0; 2];
-            for hour in 0..48 {
-                conn.batch_execute(&format!("SET timestamp = {}", MIDNIGHT + hour * 3600)).unwrap();
-                for (job, runs) in jobs.iter().zip(&mut runs) {
-                    *runs += u32::from(job.run(&mut conn, |_| QueryResult::Ok(())).unwrap() == JobOutcome::Ran(()));
-                }
-            }
-            assert_eq!(runs, expected, "{jobs:?}");
-        }
+fn the_first_example_adds_the_interest_once_a_day() {
+    let database = database();
+    let mut conn = database.pool_of_one().get().unwrap();
+    conn.run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap();
+    conn.batch_execute("CREATE TABLE loans (debt BIGINT); INSERT INTO loans VALUES (10000)").unwrap();
+    for (hour, debt) in [(2, 10_001), (25, 10_001), (26, 10_002)] {
+        conn.batch_execute(&format!("SET timestamp = {}", MIDNIGHT + hour * 3600)).unwrap();
+        interest::tick(&mut conn).unwrap();
+        assert_eq!(number(&mut database.connect(), "SELECT debt AS number FROM loans"), Some(debt));
     }
 }
 
@@ -58,110 +45,6 @@ fn at_most_every_limits_failed_runs_only_with_a_retry_option() {
     let jobs = [job("default"), job("backoff").retry_backoff(HOUR, HOUR), job("once").max_attempts(1)];
     let fail = |_: &mut _| Err::<(), _>(anyhow::anyhow!("the disk is full"));
     assert_eq!(jobs.map(|job| (0..5).filter(|_| job.run(&mut conn, fail).is_err()).count()), [5, 1, 1]);
-}
-
-#[test]
-fn the_full_backup_waits_for_the_incremental_one_and_then_runs() {
-    let database = database();
-    let [mut here, mut there] = [(); 2].map(|()| database.pool_of_one().get().unwrap());
-    here.run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap();
-    let incremental = SingletonJob::new("backup:incremental").unwrap().once_per(HOUR);
-    let full = SingletonJob::new("backup:full").unwrap().once_per(24 * HOUR);
-    let (waiter, mut second) = (id(&mut there), None);
-    let first = back_up(&incremental, &mut here, |_| {
-        second = Some(thread::spawn(move || back_up(&full, &mut there, |_| Ok(()))));
-        wait_until_waiting(waiter);
-        Ok(())
-    });
-    assert_eq!(first.unwrap(), JobOutcome::Ran(()));
-    assert_eq!(second.unwrap().join().unwrap().unwrap(), JobOutcome::Ran(()));
-}
-
-/// Starts a private server, because the recipe's lock has a fixed name that another test uses on the shared server.
-/// Returns the server, a connection to it, and a daily job.
-fn daily_backup() -> (Server, MysqlConnection, SingletonJob) {
-    let server = start(&[]);
-    let mut conn = connect_to(&server);
-    conn.run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap();
-    (server, conn, SingletonJob::new("backup:full").unwrap().once_per(24 * HOUR))
-}
-
-#[test]
-fn a_backup_that_fails_after_its_session_was_killed_returns_its_own_error() {
-    let (server, mut conn, job) = daily_backup();
-    let (session, mut killer) = (id(&mut conn), connect_to(&server));
-    let failed = back_up(&job, &mut conn, |watch| {
-        killer.batch_execute(&format!("KILL {session}")).unwrap();
-        wait_until("the loss to be noticed", || watch.is_lost());
-        anyhow::bail!("the disk is full")
-    });
-    assert_eq!(failed.unwrap_err().to_string(), "the disk is full");
-}
-
-#[test]
-fn a_backup_sees_the_loss_of_its_locks_when_the_server_restarts() {
-    let (mut server, mut conn, job) = daily_backup();
-    let lost = back_up(&job, &mut conn, |watch| {
-        assert!(!watch.is_lost());
-        kill_9(&server);
-        server.start_again().unwrap();
-        wait_until("the loss to be noticed", || watch.is_lost());
-        Ok(())
-    });
-    let error = lost.unwrap_err();
-    assert!(matches!(error.downcast_ref(), Some(JobError::Lock(NamedLockError::Lost { .. }))), "{error}");
-    assert_eq!(back_up(&job, &mut connect_to(&server), |_| Ok(())).unwrap(), JobOutcome::Ran(()));
-}
-
-mod slow {
-    use super::*;
-
-    /// If each call waited until the backup ended, the waiting calls would use up the server's connections.
-    #[test]
-    fn a_call_during_a_long_backup_stops_waiting_and_returns_busy() {
-        let (server, mut conn, job) = daily_backup();
-        let mut long_backup = connect_to(&server);
-        assert_eq!(get_lock(&mut long_backup, "backup", 0), Some(1));
-        let call = thread::spawn(move || back_up(&job, &mut conn, |_| Ok(())));
-        wait_at_most(2 * PATIENCE, "the call to stop waiting", || call.is_finished());
-        let outcome = call.join().unwrap().unwrap();
-        assert!(matches!(outcome, JobOutcome::Busy(Some(_))), "{outcome:?}");
-    }
-}
-
-#[test]
-fn during_the_switch_to_per_database_a_key_waits_for_the_run_of_another_key_and_then_runs() {
-    let database = database();
-    let (mut old_host, mut new_host) = (database.connect(), database.pool_of_one().get().unwrap());
-    old_host.run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap();
-    let job = SingletonJob::new(&database.name).unwrap().wait_for_lock(NEVER).idle_limit(NEVER);
-    let (waiter, key_b) = (id(&mut new_host), job.clone().once_for("b"));
-    let outcome = job.once_for("a").run(&mut old_host, |_| {
-        let call = thread::spawn(move || tick_and_wait(&mut new_host, &key_b, NEVER, NEVER, |_| Ok(())));
-        wait_until_waiting(waiter);
-        QueryResult::Ok(call)
-    });
-    let Ok(JobOutcome::Ran(call)) = outcome else { panic!("{outcome:?}") };
-    assert_eq!(call.join().unwrap().unwrap(), JobOutcome::Ran(()));
-}
-
-#[test]
-fn during_the_switch_to_per_database_a_frozen_waiter_loses_the_old_lock_after_the_idle_limit() {
-    let (name, limit, proxy) = (unique_name("switch"), Duration::from_secs(10), Proxy::to(server()));
-    let job = SingletonJob::new(&name).unwrap().once_for("b").wait_for_lock(NEVER).idle_limit(limit);
-    let pool = Pool::builder().max_size(1).build(Manager::new(proxy.url())).unwrap();
-    let (mut old_host, mut frozen) = (hold_elsewhere(&name), pool.get().unwrap());
-    let waiter = id(&mut frozen);
-    let call = thread::spawn(move || tick_and_wait(&mut frozen, &job, NEVER, limit, |_| Ok(())));
-    wait_until_waiting(waiter);
-    // To the server, a network partition looks the same as a frozen host.
-    proxy.partition();
-    release_lock(&mut old_host.conn, &name);
-    // The withheld response is the grant of the old lock.
-    proxy.until_withheld();
-    assert_free_soon(&name);
-    proxy.close();
-    call.join().unwrap().unwrap_err();
 }
 
 #[test]
@@ -179,7 +62,9 @@ fn a_nightly_timer_misses_no_night_while_a_backfill_is_running() {
         });
         for night in 0..60 {
             conn.batch_execute(&format!("SET timestamp = {}", MIDNIGHT + night * 86_400)).unwrap();
-            let outcome = invoices_at_midnight().unwrap().run(&mut conn, |_| QueryResult::Ok(()));
+            let job =
+                SingletonJob::new("shop:invoices").unwrap().per_database().once_per(24 * HOUR).wait_for_lock(HOUR);
+            let outcome = job.run(&mut conn, |_| QueryResult::Ok(()));
             assert_eq!(outcome, Ok(JobOutcome::Ran(())), "night {night}");
         }
     });

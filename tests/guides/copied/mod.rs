@@ -35,6 +35,7 @@ pub mod handler {
 
     include!("handler.rs");
 }
+pub mod interest;
 pub mod leader {
     use std::time::Duration;
 
@@ -147,9 +148,6 @@ pub mod startup {
 }
 pub mod statement_cache;
 pub mod test_transaction;
-pub mod timer;
-pub mod two_schedules;
-pub mod waiting_switch;
 pub mod web_service;
 /// The README's handler with a plain transaction in place of its section, as a control.
 pub mod web_service_without_lock {
@@ -191,6 +189,7 @@ fn each_copied_recipe_appears_verbatim_in_its_guide() {
         ("error_type", "docs/errors.md"),
         ("front_page", "src/lib.rs"),
         ("handler", "docs/async.md"),
+        ("interest", "docs/jobs.md"),
         ("leader", "docs/leader-election.md"),
         ("name_from_read", "docs/transactions.md"),
         ("nightly", "docs/jobs.md"),
@@ -203,9 +202,6 @@ fn each_copied_recipe_appears_verbatim_in_its_guide() {
         ("startup", "README.md"),
         ("statement_cache", "docs/transactions.md"),
         ("test_transaction", "docs/testing.md"),
-        ("timer", "docs/jobs.md"),
-        ("two_schedules", "docs/jobs.md"),
-        ("waiting_switch", "docs/jobs.md"),
         ("web_service", "README.md"),
     ] {
         let mut text = read(page);

@@ -5,16 +5,13 @@ use diesel_named_lock::{NamedLockConnection, job::SingletonJob};
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// If `pool.get()` or this function fails, log the error and keep calling.
 pub fn tick(conn: &mut (impl NamedLockConnection + Send)) -> anyhow::Result<()> {
     let job = SingletonJob::new("shop:nightly-report")?
-        .per_database() // staging on the same server has another lock
+        .per_database()
         .once_per(24 * HOUR)
-        .offset(2 * HOUR) // days begin at 02:00 UTC
         .retry_backoff(15 * MINUTE, 2 * HOUR)
         .max_attempts(5)
-        .fail_if_given_up()
-        .idle_limit(MINUTE); // a vanished host keeps the lock for this long
+        .fail_if_given_up();
     let outcome = job.run_kept_alive(conn, |watch, run| {
         for page in 1..=100 {
             anyhow::ensure!(!watch.is_lost(), "another host may have taken over");
