@@ -8,6 +8,7 @@ use std::{
 
 use diesel::{connection::SimpleConnection, prelude::*, r2d2::Pool};
 use diesel_named_lock::{
+    NamedLockExt,
     job::{JobOutcome, JobState, SingletonJob},
     migration::{MIGRATIONS, MigrationExt},
 };
@@ -110,6 +111,13 @@ fn after_a_failover_a_default_pool_recovers_with_at_most_one_failed_tick_per_con
     }
     let proxy = Proxy::to(&old);
     let pools = [(); 3].map(|()| Pool::new(Manager::new(proxy.url().replace("root", "app"))).unwrap());
+    // Connections that have never seen a writable server are replaced at a limited rate, which ticks without a pause
+    // would exceed. So let each connection run a section first.
+    for pool in &pools {
+        for mut conn in Vec::from_iter((0..pool.max_size()).map(|_| pool.get().unwrap())) {
+            conn.with_named_lock("used", AMPLE_TIME, |_| QueryResult::Ok(())).unwrap();
+        }
+    }
     proxy.redirect_to(&new);
     connect_to(&old).batch_execute("SET GLOBAL read_only = ON").unwrap();
     assert!((0..=pools[0].max_size()).any(|_| nightly::tick(&mut pools[0].get().unwrap()).is_ok()));
