@@ -340,14 +340,15 @@ fn after_a_failure_a_worker_that_ignores_sigterm_is_killed_and_a_detached_daemon
 }
 
 #[test]
-fn the_command_dies_if_the_launcher_and_the_supervisor_are_both_killed() {
-    let script = r#"trap '' HUP TERM; echo "supervisor=$PPID; job=$$;"; exec cat"#;
+fn the_command_and_its_step_die_if_the_launcher_and_the_supervisor_are_both_killed() {
+    let script = r#"trap '' HUP TERM; echo "supervisor=$PPID; job=$$;"; ./job; sleep 240"#;
     let mut program = Program::start(&mut tool(&["run", &unique_name("both"), "-c", script]));
-    let [supervisor, job] = ["supervisor", "job"].map(|label| pid(&program, label));
+    let [supervisor, job, step] = ["supervisor", "job", "step"].map(|label| pid(&program, label));
+    wait_until_asleep(supervisor);
     program.signal(Signal::KILL);
     program.status();
     kill_process(supervisor, Signal::KILL).unwrap();
-    wait_until("the command to die", || !is_running(job));
+    wait_until("the command to die", || !is_running(job) && !is_running(step));
 }
 
 #[test]

@@ -12,7 +12,7 @@ use crate::{
     holder::HolderOptions,
     jobs::JobsOptions,
     make_due::MakeDueOptions,
-    run::{RunOptions, exec_if_starter, unquoted_script},
+    run::{RunOptions, unquoted_script},
     server::{Credentials, Node, ServerOptions, nodes},
     values::positional_name,
 };
@@ -29,9 +29,8 @@ pub struct NamedLockTool {
 }
 
 impl NamedLockTool {
-    /// Parses the command line. Does not return if `run` has started this process in order to execute its command.
+    /// Parses the command line. For `run`, that may take two passes (see [`RunOptions::with_name_as_option`]).
     pub fn from_command_line() -> Result<Self, clap::Error> {
-        exec_if_starter();
         let tool = Self::from_arguments(&env::args_os().collect::<Vec<_>>())?;
         let rewritten = match &tool.action {
             Action::Run(run) => run.with_name_as_option()?,

@@ -57,7 +57,8 @@ pub enum NotRun {
     Refused(Failure),
 }
 
-/// The error of a section or of a job's run. It keeps the library's error intact, so that the caller can check the variant.
+/// The error of a section or of a job's run. It keeps the library's error intact, so that the caller can check the
+/// variant.
 #[derive(Debug, thiserror::Error)]
 enum RunError {
     #[error(transparent)]

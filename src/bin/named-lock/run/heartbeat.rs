@@ -14,7 +14,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::{command::Variables, options::RunOptions, sql, supervise::supervise, watchdog::Phase};
+use super::{command::Variables, options::RunOptions, sql, supervise::supervise, watchdog::Phase, witness::Witness};
 use crate::{exit_status, failure::Failure, output::spawn_print_stderr};
 
 /// The longest pause between two checks of the lock.
@@ -51,12 +51,14 @@ impl Heartbeat<'_> {
     /// Returns `None` without starting the command if the lock is already lost. That can happen if this process was
     /// suspended while it waited for the lock.
     pub async fn run(&self, conn: &mut AsyncMysqlConnection, variables: &Variables) -> Option<CommandOutcome> {
+        // Start the witness first, so that it gets ready while we wait for the server.
+        let witness = Witness::start();
         let mut confirmed = self.confirm(conn, Instant::now()).await?;
         let (ended, (report_loss, loss)) = (Notify::new(), oneshot::channel());
         let work = async {
             let lost = async { if let Ok(deadline) = loss.await { deadline } else { pending().await } };
             self.phase.send_replace(Phase::Running);
-            let status = supervise(self.options, variables, lost).await;
+            let status = supervise(self.options, variables, witness, lost).await;
             let (Ok(code) | Err(Failure { status: code, .. })) = status;
             self.phase.send_replace(Phase::Ended(code));
             ended.notify_one();

@@ -6,24 +6,22 @@
 //! command.
 //!
 //! If the launcher is killed, the supervisor keeps the lock until the command ends, as flock(1) does. If the supervisor
-//! is killed, the kernel kills the command (see the module `command`), and the launcher kills the command's descendants.
+//! is killed, the launcher kills the command. If both are killed, the witness does that (see the module `witness`).
 
 use std::{
     env, io,
     os::unix::process::{CommandExt, parent_id},
-    process::{self, Command},
+    process::{self, Child, Command},
     thread,
-    time::{Duration, Instant},
 };
 
 use rustix::{
     io::retry_on_intr,
-    process::{Pid, Signal, WaitOptions, WaitStatus, getppid, kill_process, setsid, wait},
+    process::{Pid, Signal, WaitOptions, WaitStatus, kill_process, setsid, wait},
 };
 
 use super::{
     descendants::{Descendants, adopt_orphans},
-    processes::process,
     signals::{self, Event, Signals},
 };
 use crate::{exit_status, failure::Failure, output::print_stderr};
@@ -36,10 +34,6 @@ pub const LAUNCHER: &str = "NAMED_LOCK_LAUNCHER";
 /// both the launcher and the supervisor.
 const SUPERVISOR_NAME: &str = "lock-supervisor";
 
-/// How long [`wait_until_detached`] waits at most, and how long it pauses between two checks.
-const DETACH_LIMIT: Duration = Duration::from_secs(10);
-const DETACH_POLL: Duration = Duration::from_micros(500);
-
 /// Runs this process as the launcher or as the supervisor, and returns the exit status of the run. The supervisor calls
 /// `supervise`, and the launcher starts the supervisor and waits for it. On systems other than Linux, this process
 /// calls `supervise` directly.
@@ -47,11 +41,7 @@ pub fn launch(supervise: impl FnOnce() -> Result<u8, Failure>) -> Result<u8, Fai
     adopt_orphans();
     let status = match env::var(LAUNCHER) {
         _ if !cfg!(target_os = "linux") => supervise()?,
-        Ok(launcher) => {
-            let _ = std::fs::write("/proc/self/comm", SUPERVISOR_NAME);
-            // A run that the user kills during the wait for the lock must not start its command later.
-            return die_with_parent(&launcher).and_then(|()| supervise());
-        }
+        Ok(launcher) => return attach(&launcher).and_then(|()| supervise()),
         Err(_) => run_supervisor().map_err(|error| Failure::unavailable(format!("can't start a process: {error}")))?,
     };
     signals::reraise(status);
@@ -105,42 +95,32 @@ pub fn launcher() -> Option<Pid> {
     Pid::from_raw(env::var(LAUNCHER).ok()?.parse().ok()?)
 }
 
-/// Arranges for this process to be killed if its parent dies. Fails if the process with the id `parent` has already
-/// ended.
-pub fn die_with_parent(parent: &str) -> Result<(), Failure> {
+/// Sets the supervisor's process name, and arranges for the supervisor to be killed if the launcher dies. Without that
+/// arrangement, a run that the user killed during the wait for the lock could still start its command later. This
+/// function fails if the launcher has already ended.
+fn attach(launcher: &str) -> Result<(), Failure> {
+    let _ = std::fs::write("/proc/self/comm", SUPERVISOR_NAME);
     #[cfg(target_os = "linux")]
     let _ = rustix::process::set_parent_process_death_signal(Some(Signal::KILL));
-    match parent.parse() == Ok(parent_id()) {
+    match launcher.parse() == Ok(parent_id()) {
         true => Ok(()),
-        false => Err(Failure::unavailable(format!("process {parent}, which started this run, has ended"))),
+        false => Err(Failure::unavailable(format!("process {launcher}, which started this run, has ended"))),
     }
 }
 
-/// Awaits `start`, which starts the supervisor's children, and detaches the supervisor so that it can outlive the
-/// launcher.
+/// Calls `spawn` to start the command, and detaches the supervisor so that it can outlive the launcher.
 ///
-/// The children start in the launcher's process group, which has access to the terminal. The supervisor then leaves
+/// The command starts in the launcher's process group, which has access to the terminal. The supervisor then leaves
 /// that group, so that Ctrl-Z and `kill -9 %1` don't reach the supervisor.
-pub async fn start_and_detach<T>(start: impl Future<Output = T>) -> io::Result<T> {
+pub fn spawn_and_detach(spawn: impl FnOnce() -> io::Result<Child>) -> io::Result<Child> {
     if !cfg!(target_os = "linux") {
-        return Ok(start.await);
+        return spawn();
     }
     #[cfg(target_os = "linux")]
     let _ = rustix::process::set_parent_process_death_signal(None);
     signals::survive_job_control()?;
-    let started = start.await;
+    let spawned = spawn();
     // `setsid` fails only in the leader of a process group, and the supervisor is not a group leader.
     let _ = setsid();
-    Ok(started)
-}
-
-/// Waits until the supervisor, which must be this process's parent, has completed [`start_and_detach`]. If the command
-/// began earlier, a signal to its process group could escape the witness, and be forwarded to the command again.
-pub fn wait_until_detached() {
-    let start = Instant::now();
-    while getppid().and_then(process).is_some_and(|parent| parent.session != parent.pid.as_raw_pid())
-        && start.elapsed() < DETACH_LIMIT
-    {
-        thread::sleep(DETACH_POLL);
-    }
+    spawned
 }

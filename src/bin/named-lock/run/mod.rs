@@ -4,8 +4,8 @@
 //!
 //! On Linux, a run has two processes of this program. The *launcher* is the process that the user started. It starts
 //! the *supervisor*, which holds the lock and runs the command. The module `launcher` explains why. While the command
-//! runs, an idle shell serves as the *witness* of signals to the command's process group (see the module `witness`). On
-//! other systems, a single process does the supervisor's work.
+//! runs, an idle shell serves as the *witness*, which the module `witness` describes. On other systems, a single
+//! process does the supervisor's work.
 //!
 //! # The steps of a run
 //!
@@ -45,7 +45,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use self::attempt::{NotRun, Wait, attempt};
-pub use self::{command::exec_if_starter, launcher::launch, options::RunOptions};
+pub use self::{launcher::launch, options::RunOptions};
 use crate::{failure::Failure, output::print_stderr};
 
 const FIRST_BACKOFF: Duration = Duration::from_millis(100);

@@ -32,9 +32,9 @@ pub struct Session {
 /// `@@innodb_read_only`.
 pub async fn session(conn: &mut AsyncMysqlConnection) -> QueryResult<Session> {
     let query = format!(
-        "SELECT CAST(CONNECTION_ID() AS UNSIGNED), @@SESSION.wait_timeout, {IS_READ_ONLY} /*M! OR EXISTS (SELECT 1 FROM \
-         information_schema.GLOBAL_VARIABLES WHERE VARIABLE_NAME = 'INNODB_READ_ONLY' AND VARIABLE_VALUE = 'ON') */, \
-         0 /*M! < @@max_statement_time */ LIMIT 1"
+        "SELECT CAST(CONNECTION_ID() AS UNSIGNED), @@SESSION.wait_timeout, {IS_READ_ONLY} /*M! OR EXISTS (SELECT 1 \
+         FROM information_schema.GLOBAL_VARIABLES WHERE VARIABLE_NAME = 'INNODB_READ_ONLY' \
+         AND VARIABLE_VALUE = 'ON') */, 0 /*M! < @@max_statement_time */ LIMIT 1"
     );
     let query = sql::<(Unsigned<BigInt>, Unsigned<BigInt>, Bool, Bool)>(&query);
     let (id, seconds, is_read_only, limits_statements) = query.get_result(conn).await?;

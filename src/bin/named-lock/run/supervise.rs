@@ -13,7 +13,7 @@ use super::{
     command::{self, Variables},
     deliveries::Deliveries,
     descendants::Descendants,
-    launcher::{launcher, start_and_detach},
+    launcher::launcher,
     leftovers::Leftovers,
     options::{OnLoss, RunOptions},
     processes::process,
@@ -26,8 +26,8 @@ use crate::{exit_status, failure::Failure, output::spawn_print_stderr};
 /// because this process may have inherited a signal mask that blocks it.
 const POLL: Duration = Duration::from_millis(250);
 
-/// How long we wait for the launcher process to report a signal. The wait is needed because a signal such as Ctrl-C
-/// reaches the command directly, and may end the command before the report reaches us.
+/// How long we wait for the launcher process to report a signal. A signal to the process group may end the command
+/// before that report reaches us. The witness may be missing, and can't tell Ctrl-C from a SIGINT that a program sent.
 const SIGNAL_DELAY: Duration = Duration::from_millis(250);
 
 /// If the command keeps running for this long after a SIGHUP and then exits with 0, we assume that it treated the
@@ -41,15 +41,15 @@ const RELOAD_TIME: Duration = Duration::from_secs(1);
 pub async fn supervise(
     options: &RunOptions,
     variables: &Variables,
+    witness: Witness,
     lost: impl Future<Output = Instant>,
 ) -> Result<u8, Failure> {
     let (sender, mut events) = mpsc::unbounded_channel();
     let receive = move |signals: Signals| signals.for_each(launcher(), |event, route| _ = sender.send((event, route)));
     Signals::catch()
         .and_then(|signals| thread::Builder::new().name("signals".into()).spawn(move || receive(signals)))
-        .map_err(signals_unavailable)?;
-    let supervised =
-        start_and_detach(SupervisedCommand::start(options, variables)).await.map_err(signals_unavailable)??;
+        .map_err(|error| Failure::unavailable(format!("signals can't be handled: {error}")))?;
+    let supervised = SupervisedCommand::start(options, variables, witness).await?;
     let mut supervised = scopeguard::guard_on_unwind(supervised, |mut supervised| supervised.signal_all(Signal::KILL));
     let (mut lost, mut is_lost) = (pin!(lost), false);
     loop {
@@ -69,10 +69,6 @@ pub async fn supervise(
         }
         supervised.on_timers();
     }
-}
-
-fn signals_unavailable(error: std::io::Error) -> Failure {
-    Failure::unavailable(format!("signals can't be handled: {error}"))
 }
 
 /// The state of the running command and its descendants.
@@ -103,14 +99,19 @@ struct SupervisedCommand<'a> {
 }
 
 impl<'a> SupervisedCommand<'a> {
-    async fn start(options: &'a RunOptions, variables: &Variables) -> Result<Self, Failure> {
-        let descendants = Descendants::in_this_session();
-        let mut started = Self {
+    async fn start(options: &'a RunOptions, variables: &Variables, mut witness: Witness) -> Result<Self, Failure> {
+        let (descendants, words) = (Descendants::in_this_session(), options.command());
+        let group = process(getpid()).map(|own| own.group);
+        // Wait until the witness has set its traps, and discard its reports, because the command has missed those
+        // signals. Do this last, because a signal between this line and the command's fork is not forwarded.
+        witness.catch_up().await;
+        let command = command::start(&words, variables)?;
+        witness.guard(command).await;
+        Ok(Self {
             options,
-            // Start the command's process before the witness, which must not report a signal that the command missed.
-            command: command::start(&options.command(), variables)?,
-            witness: Witness::start(),
-            group: process(getpid()).map(|own| own.group),
+            command,
+            witness,
+            group,
             deliveries: Deliveries::default(),
             descendants,
             leftovers: Leftovers::new(options.grace),
@@ -122,10 +123,7 @@ impl<'a> SupervisedCommand<'a> {
             has_timed_out: false,
             time_out_at: options.max_time.and_then(|limit| Instant::now().checked_add(limit)),
             kill_at: None,
-        };
-        // The witness's first response shows that it has set its traps.
-        started.catch_up_with_witness().await;
-        Ok(started)
+        })
     }
 
     /// Reaps ended children, and sends any signals that are due to the processes that the command left behind. Returns
@@ -219,7 +217,7 @@ impl<'a> SupervisedCommand<'a> {
         if matches!(event, Event::Child) {
             return;
         }
-        self.catch_up_with_witness().await;
+        self.witness.catch_up().await.into_iter().for_each(|signal| self.on_group_signal(signal));
         self.record_stop(event);
         if let (Event::Terminate(signal) | Event::Forward(signal), Some(command)) = (event, self.running_pid()) {
             if self.deliveries.must_forward(signal, route) {
@@ -229,10 +227,6 @@ impl<'a> SupervisedCommand<'a> {
             // The launcher has reported Ctrl-C, and will not pass on the signal itself.
             [Signal::INT, Signal::QUIT].into_iter().for_each(|signal| self.deliveries.forget(signal));
         }
-    }
-
-    async fn catch_up_with_witness(&mut self) {
-        self.witness.catch_up().await.into_iter().for_each(|signal| self.on_group_signal(signal));
     }
 
     /// Handles a signal that was sent to the process group in which the command started.

@@ -1,4 +1,4 @@
-//! Finds out which signals were sent to the command's whole process group.
+//! Finds out which signals were sent to the command's process group, and kills the command if the supervisor dies.
 //!
 //! A signal looks the same to its receiver whether it was sent to one process or to a group. So the supervisor keeps
 //! a *witness*, which is an idle sibling of the command that reports each signal it receives. Nobody has a reason to
@@ -6,6 +6,10 @@
 //!
 //! The witness is a shell, and not another process of this program. Otherwise `kill $(pidof named-lock)` would reach
 //! the witness but not the command, and the command would never get that signal.
+//!
+//! The witness also outlives `kill -9` of the launcher and the supervisor, and then kills the command's tree of
+//! processes. The kernel's parent-death signal would miss the command's children. Safe Rust could also request that
+//! signal only by starting this program a third time, which makes a short run about 15% slower.
 
 use std::{
     future::pending,
@@ -24,12 +28,18 @@ use tokio::{
 
 use super::{command::SHELL, signals};
 
-/// Prints the number of each signal that is among the script's arguments, and an empty line for each line of input. A
-/// signal makes `read` fail, so the variable `t` distinguishes a signal from the end of the input. The script renames
-/// its process, so that `killall sh` misses it.
+/// The witness's program, whose arguments are the numbers of the signals to report.
 const SCRIPT: &str = concat!(
-    r#"for s; do trap "t=1; echo $s" $s; done; trap '' TSTP TTIN TTOU; printf signal-witness >/proc/self/comm; "#,
-    r#"while t=; read -r s && echo || [ "$t" ]; do :; done"#
+    // Print the number of each signal. Such a signal also makes `read` fail, so `t` distinguishes it from the end of
+    // the input.
+    r#"for s; do trap "t=1; echo $s" $s; done; trap '' PIPE TSTP TTIN TTOU; "#,
+    // Rename the process, so that `killall sh` misses it.
+    "printf signal-witness >/proc/self/comm; ",
+    // Execute the supervisor's requests. The input ends without an `exit` only if the supervisor has died.
+    r#"while t=; read -r s && eval "$s" || [ "$t" ]; do :; done; "#,
+    // Kill the command, whose id is `p`, and its descendants. Suspend each process first, so that it can't fork.
+    "k() { kill -STOP $1; for f in /proc/$1/task/*/children; do c=; read -r c <$f; for x in $c; do k $x; done; done; ",
+    r#"kill -KILL $1; }; [ "$p" ] && k $p"#,
 );
 
 /// A witness that takes longer than this to respond is dismissed.
@@ -43,15 +53,19 @@ struct Shell {
     lines: Lines<BufReader<UnixStream>>,
 }
 
-enum Request {
-    Respond,
-    Exit,
-}
-
 impl Witness {
     /// Starts the witness in this process's group. Only Linux has a witness, and only if `/bin/sh` exists.
     pub fn start() -> Self {
         Self(cfg!(target_os = "linux").then(Shell::start).and_then(Result::ok))
+    }
+
+    /// Tells the witness which process to kill if the supervisor dies before [`Self::finish`]. If the supervisor dies
+    /// between starting the command and this call, the command survives.
+    pub async fn guard(&mut self, command: Pid) {
+        if let Some(shell) = &mut self.0 {
+            // The write fails only if the witness has died, which the next read notices.
+            let _ = shell.lines.get_mut().write_all(format!("p={command}\n").as_bytes()).await;
+        }
     }
 
     /// Waits until the witness reports a signal. This method is cancel safe.
@@ -67,15 +81,15 @@ impl Witness {
 
     /// Returns all signals that the witness has received by now, and that it has not reported yet.
     pub async fn catch_up(&mut self) -> Vec<Signal> {
-        self.collect(Request::Respond).await
+        self.collect("echo\n").await
     }
 
     /// Like [`Self::catch_up`], but also ends the witness.
     pub async fn finish(&mut self) -> Vec<Signal> {
-        self.collect(Request::Exit).await
+        self.collect("exit\n").await
     }
 
-    async fn collect(&mut self, request: Request) -> Vec<Signal> {
+    async fn collect(&mut self, request: &str) -> Vec<Signal> {
         let mut signals = Vec::new();
         if let Some(shell) = &mut self.0
             && !matches!(timeout(RESPONSE_LIMIT, shell.collect(request, &mut signals)).await, Ok(Ok(())))
@@ -108,22 +122,19 @@ impl Shell {
         Ok(Self { process: shell.stdin(theirs.try_clone()?).stdout(theirs).stderr(Stdio::null()).spawn()?, lines })
     }
 
-    /// Collects the reports that precede the shell's response. The shell runs its pending traps before it responds or
-    /// exits. Returns an error once it has exited.
-    async fn collect(&mut self, request: Request, signals: &mut Vec<Signal>) -> io::Result<()> {
+    /// Sends `request`, and collects the reports that precede the shell's response. The shell runs its pending traps
+    /// before it responds or exits. Returns an error once it has exited.
+    async fn collect(&mut self, request: &str, signals: &mut Vec<Signal>) -> io::Result<()> {
         // Resume the witness, in case its group has been suspended with SIGSTOP.
         kill_process(Pid::from_child(&self.process), Signal::CONT)?;
-        match request {
-            Request::Respond => self.lines.get_mut().write_all(b"\n").await?,
-            Request::Exit => self.lines.get_mut().shutdown().await?,
-        }
+        self.lines.get_mut().write_all(request.as_bytes()).await?;
         while let Some(signal) = self.read().await? {
             signals.push(signal);
         }
         Ok(())
     }
 
-    /// Reads one line, and returns `None` if that line is the response to [`Request::Respond`].
+    /// Reads one line, and returns `None` if that line is the response to `echo`.
     async fn read(&mut self) -> io::Result<Option<Signal>> {
         let line = self.lines.next_line().await?.ok_or(io::ErrorKind::UnexpectedEof)?;
         Ok(line.parse().ok().and_then(Signal::from_named_raw))
