@@ -57,14 +57,17 @@ impl Job {
 #[test]
 fn a_job_runs_once_in_each_period() {
     let job = Job::new();
-    let mut running = job.start_running("--once-per 1d");
-    for other in ["--once-per 1d", "", "-s"] {
+    // Move the start of the next period about 12 hours away, so that no period begins during the test.
+    let hour = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs() / 3600;
+    let daily = format!("--once-per 1d --offset {}h", (hour + 12) % 24);
+    let mut running = job.start_running(&daily);
+    for other in [&*daily, "", "-s"] {
         assert_eq!(job.assert_run(&format!("-n -q {other} echo ran"), 75, ""), "");
     }
     assert_eq!(running.finish().status, 0);
-    assert_one_message(&job.assert_run("--once-per 100y echo ran", 75, ""), "has not run: not due before 20");
+    assert_one_message(&job.assert_run(&format!("{daily} echo ran"), 75, ""), "has not run: not due before 20");
     job.let_hours_pass(24);
-    job.assert_run("--once-per 1d echo ran", 0, "ran");
+    job.assert_run(&format!("{daily} echo ran"), 0, "ran");
 }
 
 #[test]
