@@ -59,8 +59,8 @@
 //! # A job
 //!
 //! A job can run a closure once per period, on only one of your machines. Call the function `tick` below every few
-//! minutes on every machine. Each day, one machine runs the closure, and a failed run is retried. If `tick` or the
-//! checkout of its connection fails, log the error and keep calling, as [the complete
+//! minutes on every machine. Each day, the closure's writes take effect once, and a failed run is rolled back and
+//! retried. If `tick` or the checkout of its connection fails, log the error and keep calling, as [the complete
 //! service](docs::migrations#a-complete-service) does. See [the guide](docs::jobs) for details.
 //!
 //! ```rust,no_run
@@ -71,13 +71,13 @@
 //!
 //! pub fn tick(conn: &mut PooledConnection<ConnectionManager<MysqlConnection>>) -> QueryResult<JobOutcome<usize>> {
 //!     let job = SingletonJob::new("shop:clean-up")?.per_database().once_per(Duration::from_secs(24 * 60 * 60));
-//!     job.run(conn, |conn| archive_old_carts(conn))
+//!     job.run_transaction(conn, |conn| archive_old_carts(conn))
 //! }
 //!
 //! fn archive_old_carts(_: &mut MysqlConnection) -> QueryResult<usize> { todo!() }
 //! ```
 //!
-//! If your connection comes from a pool, pass the pooled connection itself to `run`, as `tick` does. When a server has
+//! If your connection comes from a pool, pass the pooled connection itself, as `tick` does. When a server has
 //! become read-only in a failover, the job then fails and [makes the pool replace that
 //! connection](docs::servers_and_proxies#pools-after-a-demotion). If you pass the `&mut MysqlConnection` inside it, as
 //! in `job.run(&mut *pooled, …)`, the job can't tell that there is a pool, so the pool keeps its connection to the

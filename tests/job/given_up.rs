@@ -58,23 +58,23 @@ fn a_given_up_period_is_reported_without_extra_round_trips_until_the_next_one_ru
     call(&mut conn);
     assert_eq!(count_round_trips(&mut conn, call), 3);
     set_clock(&mut conn, DAY);
-    assert_eq!(alarms(&mut conn, &job, DAY).unwrap(), ["its last period was given up"]);
+    assert_eq!(alarms(&mut conn, &job, DAY), ["its last run was given up"]);
     assert_runs(&job, &mut conn);
-    assert!(alarms(&mut conn, &job, DAY).unwrap().is_empty());
+    assert!(alarms(&mut conn, &job, DAY).is_empty());
     set_clock(&mut conn, 3 * DAY);
-    assert_eq!(alarms(&mut conn, &job, DAY).unwrap(), ["it has no recent success"]);
+    assert_eq!(alarms(&mut conn, &job, DAY), ["it has no recent success"]);
 }
 
 #[test]
 fn the_monitor_reports_a_job_that_never_ran_and_a_given_up_key_despite_later_successes() {
     let database = database_with_ledger();
     let (mut conn, job) = (database.connect(), job("monitor"));
-    assert_eq!(alarms(&mut conn, &job, DAY).unwrap(), ["it never ran"]);
+    assert_eq!(alarms(&mut conn, &job, DAY), ["it never ran"]);
     let key = |key| job.clone().once_for(key).no_retry_after_failure();
     run_and_fail(&key("monday"), &mut conn);
     abandon(&key("tuesday"), &database);
     assert_runs(&key("wednesday"), &mut conn);
-    assert_eq!(alarms(&mut conn, &job, DAY).unwrap(), ["key monday was given up"]);
+    assert_eq!(alarms(&mut conn, &job, DAY), ["key \"monday\" was given up"]);
 }
 
 #[test]

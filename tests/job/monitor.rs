@@ -1,29 +1,15 @@
-//! A copy of the monitoring function in `docs/jobs.md`, for other tests to use.
+//! Tests `SingletonJob::alarms`, and how much of a large ledger the functions for monitoring read.
 
 use std::time::Duration;
 
 use diesel::{connection::SimpleConnection, prelude::*, sql_query, sql_types::Text};
-use diesel_named_lock::job::{Alarm, JobError, LedgerCursor, SingletonJob, read_ledger, read_ledger_page, server_time};
+use diesel_named_lock::job::{Alarm, LedgerCursor, SingletonJob, read_ledger, read_ledger_page};
 use testkit::backend::DbConnection as MysqlConnection;
 
 use crate::database::*;
 
-pub fn alarms(conn: &mut MysqlConnection, job: &SingletonJob, limit: Duration) -> Result<Vec<String>, JobError> {
-    let overdue = server_time(conn)? - limit;
-    let alarm = match job.status(conn)? {
-        None => Some("it never ran"),
-        Some(status) if status.given_up => Some("its last period was given up"),
-        Some(status) if status.last_success < Some(overdue) => Some("it has no recent success"),
-        Some(_) => None,
-    };
-    let keys = job.given_up_keys(conn)?.into_iter().map(|key| format!("key {key} was given up"));
-    Ok(keys.chain(alarm.map(String::from)).collect())
-}
-
-#[test]
-fn the_monitor_function_matches_the_guide() {
-    let function = include_str!("monitor.rs").split("\n\n").find(|part| part.starts_with("pub fn")).unwrap();
-    assert!(include_str!("../../docs/jobs.md").contains(function));
+pub fn alarms(conn: &mut MysqlConnection, job: &SingletonJob, limit: Duration) -> Vec<String> {
+    job.alarms(conn, limit).unwrap().iter().map(Alarm::to_string).collect()
 }
 
 /// Returns the keys that raise an alarm at the time `at`, with a limit of one day.
@@ -58,8 +44,7 @@ fn a_key_whose_runs_are_killed_raises_an_alarm_also_during_a_retry() {
         assert_eq!(job.alarms(&mut conn, DAY).unwrap(), []);
         abandon(&key, &database);
         let mut assert_alarm = || {
-            let alarms = Vec::from_iter(job.alarms(&mut conn, DAY).unwrap().iter().map(Alarm::to_string));
-            assert_eq!(alarms, ["key \"a\" has no recent success (failed or abandoned runs: 2)"]);
+            assert_eq!(alarms(&mut conn, &job, DAY), ["key \"a\" has no recent success (failed or abandoned runs: 2)"]);
         };
         assert_alarm();
         during_run(&key, &database, assert_alarm);
@@ -88,12 +73,15 @@ fn a_key_that_fails_after_make_due_raises_an_alarm_once_its_success_is_older_tha
 }
 
 #[test]
-fn a_ledger_without_the_index_gives_the_same_alarms() {
+fn a_ledger_without_the_index_gives_the_same_alarms_and_the_guide_adds_it() {
     let database = database_with_ledger();
     let (mut conn, job) = (database.connect(), job("no index"));
     conn.batch_execute("ALTER TABLE named_lock_ledger DROP INDEX unsuccessful_runs").unwrap();
     run_and_fail(&job.clone().once_for("a"), &mut conn);
     assert_eq!(failing_keys(&mut conn, &job, DAY), ["a"]);
+    let add_index = include_str!("../../docs/jobs.md").lines().find(|line| line.contains("ADD INDEX")).unwrap();
+    conn.batch_execute(add_index).unwrap();
+    assert!(UP.contains(add_index.split_once(" ADD ").unwrap().1.trim_end_matches(';')));
 }
 
 /// Returns how many rows and index entries the session has read so far.

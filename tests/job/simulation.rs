@@ -120,7 +120,7 @@ impl Site {
         let job = if self.random.bool() { job.lock_per_key() } else { job };
         let (runs, end) = self.tick(&job, at)?;
         assert_eq!(runs.len(), 1);
-        (end != End::Success).then(|| format!("key {key} was given up"))
+        (end != End::Success).then(|| format!("key {key:?} was given up"))
     }
 }
 
@@ -161,9 +161,9 @@ fn simulate(job: &SingletonJob, seed: u64, days: u32) {
         }
         let recorded = job.status(&mut monitor).unwrap().map(|status| (status.runs, status.failures));
         assert_eq!(recorded.unwrap_or_default(), (total, failures), "day {day}");
-        let raised = alarms(&mut monitor, job, DAY).unwrap().into_iter().filter(|alarm| alarm.contains("given up"));
+        let raised = alarms(&mut monitor, job, DAY).into_iter().filter(|alarm| alarm.contains("given up"));
         let expected =
-            key_alarms.iter().map(String::as_str).chain(is_given_up.then_some("its last period was given up"));
+            is_given_up.then_some("its last run was given up").into_iter().chain(key_alarms.iter().map(String::as_str));
         assert_eq!(Vec::from_iter(raised), Vec::from_iter(expected), "day {day}");
     }
 }

@@ -23,5 +23,5 @@ pub fn tick(
     work: impl FnOnce(&mut MysqlConnection) -> QueryResult<usize>,
 ) -> Result<JobOutcome<usize>, Error> {
     let nightly = SingletonJob::new("shop:clean-up")?.per_database().once_per(24 * HOUR).idle_limit(HOUR);
-    nightly.run(&mut pool.get()?, |conn| Ok(work(conn)?))
+    nightly.run_transaction(&mut pool.get()?, |conn| Ok(work(conn)?))
 }

@@ -13,6 +13,6 @@ pub fn at_start(conn: &mut impl MigrationExt, yours: EmbeddedMigrations) -> Resu
 /// If `pool.get()` or this function fails, log the error and keep calling.
 pub fn every_few_minutes(conn: &mut PooledConnection<ConnectionManager<MysqlConnection>>) -> QueryResult<()> {
     let job = SingletonJob::new("shop:clean-up")?.per_database().once_per(Duration::from_secs(24 * 60 * 60));
-    println!("{}", job.run(conn, |conn| clean_up(conn))?);
+    println!("{}", job.run_transaction(conn, |conn| clean_up(conn))?);
     Ok(())
 }
