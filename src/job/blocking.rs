@@ -44,7 +44,7 @@ impl SingletonJob {
     /// If `work` returns an error, its text is recorded in the ledger and the error is returned unchanged. This is why
     /// `E` must implement `Display`. The text is formatted with `{:#}`, which includes the causes of an `anyhow` error.
     /// If `work` panics, the panic is recorded and then resumed. The recorded text has `***` in place of the password
-    /// of any URL. Other secrets are stored as they are.
+    /// of any URL, unless that password contains a space. Other secrets are stored as they are.
     ///
     /// If `work` leaves a transaction open, the transaction is rolled back before the end of the run is recorded.
     /// Different rules apply to [sessions without
@@ -59,7 +59,7 @@ impl SingletonJob {
     ///
     /// If the lock is held but the ledger shows no run for the same work, the holder may be about to record its start.
     /// The call then watches the ledger for 2 seconds, and runs `work` if the lock becomes free in that time. It waits
-    /// for up to 12 seconds if the holder changes, or may itself be waiting for its period or for the job's lock.
+    /// for up to 12 seconds if the holder changes or may be delayed, for example by its network or by a backup.
     /// After that, it fails with [`OtherKeyRunning`](JobError::OtherKeyRunning) or
     /// [`OtherWorkRunning`](JobError::OtherWorkRunning).
     ///
@@ -128,6 +128,7 @@ impl SingletonJob {
     /// the writes before a statement that commits, such as `TRUNCATE` or `ALTER TABLE`. Some errors roll back the whole
     /// transaction. If `work` ignores a deadlock, the run fails and stores nothing. But the crate can't recognise
     /// MariaDB's error 1020, or a lock wait timeout under `innodb_rollback_on_timeout`, so `work` must return those.
+    /// With your own `Instrumentation`, that also applies to a deadlock in `batch_execute`.
     ///
     /// The call takes no more round trips than `run` with `conn.transaction` inside. While `work` runs, the session's
     /// `autocommit` is off.
@@ -267,6 +268,7 @@ impl SingletonJob {
     /// [`at_most_every`](Self::at_most_every). A key that has never run is not affected.
     ///
     /// This method does not acquire the lock. A run in progress continues, and the job is due when that run has ended.
+    /// With MariaDB's `innodb_snapshot_isolation`, a `run_transaction` in progress may be rolled back instead of committed.
     ///
     /// The account needs the `UPDATE` privilege on the ledger. Like a run, this method commits the open transaction of
     /// a session without autocommit.

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use super::{
     due::Verdict, error::JobError, ledger, protocol::Skip, row::Row, singleton::SingletonJob, snapshot::Snapshot,
+    sql::listing::unsuccessful_keys,
 };
 use crate::{
     driver::Driver,
@@ -20,14 +21,16 @@ use crate::{
     session::{ConnectionId, SessionInfo},
 };
 
-/// How long a holder may take to record its start, apart from any wait that the protocol imposes on it.
+/// How long a holder may take to record its start, unless there are signs that it is delayed.
 const START_TIME: Duration = Duration::from_secs(2);
 
 /// The limit for a whole call, however often the holder changes. A holder may first wait for 10 seconds, either until
 /// its period begins or for the job's lock.
 const LONGEST_WAIT: Duration = Duration::from_secs(12);
 
-const POLL_PAUSE: Duration = Duration::from_millis(25);
+/// The pause between two polls grows with the time that the call has waited, within these bounds.
+const SHORTEST_PAUSE: Duration = Duration::from_millis(25);
+const LONGEST_PAUSE: Duration = Duration::from_millis(250);
 
 /// What a call has seen since its first request for a lock timed out.
 pub(super) struct Contention {
@@ -58,7 +61,7 @@ impl SingletonJob {
         let seen =
             contention.get_or_insert(Contention { began: now, holder: None, could_start_since: now, ended_runs: None });
         while self.poll::<D, C>(conn, &name, holder.as_deref(), seen).await? {
-            D::pause(POLL_PAUSE).await;
+            D::pause((seen.began.elapsed() / 8).clamp(SHORTEST_PAUSE, LONGEST_PAUSE)).await;
         }
         let at_once = self.lock.clone().no_wait().request().map_err(JobError::from)?;
         Ok(Request { idle_limit: request.idle_limit, ..at_once })
@@ -78,7 +81,16 @@ impl SingletonJob {
         let polled = Instant::now();
         let holder = self.holder_of::<D, C>(conn, lock).await?;
         let mut snapshot = self.committed_snapshot::<D, C>(conn).await?;
-        if self.row_of_same_work(&snapshot).is_some_and(|row| !row.has_ended()) {
+        if let Some(row) = self.row_of_same_work(&snapshot).filter(|row| !row.has_ended()) {
+            // Usually the run belongs to the holder that we already know, and no further query is needed.
+            let session = Some(row.connection_id.into());
+            if holder == session
+                && first_holder.map(|first| first.connection_id) == session
+                && snapshot.lock_of(row, self.name()) == *lock
+                && !snapshot.is_superseded(row, self.name())
+            {
+                return Err(busy());
+            }
             self.skip_if_running::<D, C>(conn).await?;
             // The run may have ended since the first read, so read its result.
             snapshot = self.committed_snapshot::<D, C>(conn).await?;
@@ -109,6 +121,12 @@ impl SingletonJob {
             Some(holder) => Some(describe_session::<D, C>(conn, holder).await.map_err(JobError::from)?.for_error()),
             None => None,
         };
+        if let Some(holder) = holder.as_deref().filter(|_| polled < seen.began + LONGEST_WAIT)
+            && self.may_be_starting::<D, C>(conn, holder, &snapshot).await?
+        {
+            seen.could_start_since = Instant::now();
+            return Ok(true);
+        }
         let job = self.name().clone();
         Err(Skip::Error(match self.key.clone() {
             Some(key) => JobError::OtherKeyRunning { job, key, holder },
@@ -141,6 +159,31 @@ impl SingletonJob {
             return Ok(now < periods.at(now).start);
         }
         Ok(*lock != self.job_lock() && self.holder_of::<D, C>(conn, &self.job_lock()).await?.is_some())
+    }
+
+    /// Returns whether `holder` looks like a call that is slow to record its start, for example because of its network
+    /// or because a backup has locked the ledger. Such a holder uses our database, is active, and has no run in the
+    /// ledger.
+    async fn may_be_starting<D: Driver<C>, C>(
+        &self,
+        conn: &mut C,
+        holder: &SessionInfo,
+        snapshot: &Snapshot,
+    ) -> Result<bool, JobError> {
+        let is_active = holder.state_for.is_some_and(|time| time < START_TIME)
+            || holder.statement.as_ref().is_some_and(|statement| statement.contains("named_lock_ledger"));
+        let is_holders_run = |row: &Row| !row.has_ended() && holder.connection_id == row.connection_id;
+        if !is_active || snapshot.rows().any(is_holders_run) {
+            return Ok(false);
+        }
+        let ledger_error = |failed| self.ledger_error(failed);
+        if ledger::database::<D, C>(conn).await.map_err(ledger_error)? != holder.database {
+            return Ok(false);
+        }
+        // The run of another key may be only in that key's row.
+        let keys = ledger::read::<D, C>(conn, &unsuccessful_keys(self.name().as_str())).await.map_err(ledger_error)?;
+        ledger::end_read::<D, C>(conn, snapshot.autocommits()).await.map_err(ledger_error)?;
+        Ok(!keys.iter().any(is_holders_run))
     }
 
     async fn holder_of<D: Driver<C>, C>(

@@ -168,8 +168,9 @@ pub enum JobError {
 
     /// The closure of [`run_transaction`](super::SingletonJob::run_transaction) has returned `Ok`, but its transaction
     /// was rolled back, or the server did not confirm the commit. The closure's writes and the record of the success
-    /// are either both stored or both missing, so it is safe to call the job again. That call returns
-    /// [`NotDue`](super::JobOutcome::NotDue) if they are stored.
+    /// are either both stored or both missing, so it is safe to call the job again. The job's
+    /// [`status`](super::SingletonJob::status) shows which is the case. If they are missing, the run counts as an
+    /// attempt, so the job's options for retries apply.
     ///
     /// For example, this error occurs if the connection breaks during the commit, if a cluster rejects the commit, or
     /// if the closure has ignored a deadlock.
@@ -235,8 +236,8 @@ pub enum JobError {
     /// doing that work. For example, the holder is running a backfill, the previous period, or the same job in another
     /// database. The closure has not run.
     #[error(
-        "job `{job}` is due but has not run: its lock is busy with a key, an earlier period or another database{}; call \
-         it again, wait longer for the lock, or use a lock per database on all machines",
+        "job `{job}` is due but has not run: its lock is busy with other work, such as a key, an earlier period or \
+         another database{}; call it again, wait longer for the lock, or use a lock per database on all machines",
         held_by(.holder),
         job = .job.escaped()
     )]

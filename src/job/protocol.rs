@@ -214,8 +214,7 @@ impl SingletonJob {
     fn deciding_rows<'a>(&self, snapshot: &'a Snapshot) -> [Option<&'a Row>; 2] {
         let last = if self.policy.period.is_some() { snapshot.last_period() } else { snapshot.job.as_ref() };
         // A key that was made due does not wait for the interval.
-        let is_key_waived = snapshot.key.as_ref().is_some_and(|row| row.past_run().is_none());
-        [last.filter(|_| !is_key_waived), snapshot.key.as_ref()]
+        [last.filter(|_| !snapshot.is_key_waived()), snapshot.key.as_ref()]
     }
 
     pub(super) fn verdict(&self, snapshot: &Snapshot) -> Verdict {

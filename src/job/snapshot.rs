@@ -55,6 +55,22 @@ impl Snapshot {
         self.period.is_some() || self.job.as_ref().and_then(Row::flags).is_some_and(|flags| flags.is_for_period)
     }
 
+    /// Returns whether `make_due` has been called for the key since its last run started.
+    pub(super) fn is_key_waived(&self) -> bool {
+        self.key.as_ref().is_some_and(|row| row.past_run().is_none())
+    }
+
+    /// Returns whether a later run has the same connection id and the same lock as the run in `row`, which can happen
+    /// because ids repeat after a server restart. A holder with that id then does not prove that the earlier run is
+    /// alive.
+    pub(super) fn is_superseded(&self, row: &Row, job: &LockName) -> bool {
+        self.rows().any(|other| {
+            other.started > row.started
+                && other.connection_id == row.connection_id
+                && self.lock_of(other, job) == self.lock_of(row, job)
+        })
+    }
+
     /// Returns the row with the last run that counts for a period. The result is the period row if all later runs were
     /// for keys. Otherwise it is the job row.
     ///

@@ -153,8 +153,10 @@ impl SingletonJob {
         let lock = Some(self.lock_name()).filter(|lock| lock != self.name());
         let next_run = |row: Option<&Row>| row.map_or(1, |row| row.runs.saturating_add(1));
         let values_after = |row: Option<&Row>, can_give_up: bool| {
+            // After `make_due` for a key, the attempts that the job row counts for an interval start again too.
+            let retried = row.filter(|_| !snapshot.is_key_waived());
             let attempt =
-                row.and_then(|row| Some(self.policy.next_attempt(row.reader.now.0, row.past_run()?))).unwrap_or(1);
+                retried.and_then(|row| Some(self.policy.next_attempt(row.reader.now.0, row.past_run()?))).unwrap_or(1);
             let (succeeded, failures) =
                 row.map(|row| row.corrections(self.count_abandoned(snapshot, row))).unwrap_or_default();
             let flags = RunFlags {

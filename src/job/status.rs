@@ -19,15 +19,7 @@ impl SingletonJob {
             let snapshot = self.snapshot::<D, C>(conn).await?;
             let Some(row) = self.relevant_row(&snapshot) else { return Ok(None) };
             let lock = snapshot.lock_of(row, self.name());
-            // Connection ids repeat after a server restart. A later run may therefore have the same id and the same
-            // lock. In that case, a holder with that id belongs to the later run, and does not prove that the run in
-            // `row` is alive.
-            let is_superseded = snapshot.rows().any(|other| {
-                other.started > row.started
-                    && other.connection_id == row.connection_id
-                    && snapshot.lock_of(other, self.name()) == lock
-            });
-            let holder = match row.has_ended() || is_superseded {
+            let holder = match row.has_ended() || snapshot.is_superseded(row, self.name()) {
                 true => None,
                 false => match who_holds::<D, C>(conn, &lock).await {
                     Ok(ownership) => ownership.holder,

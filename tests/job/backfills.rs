@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use diesel::connection::SimpleConnection;
-use diesel_named_lock::job::{JobOutcome, JobState, SingletonJob, read_ledger};
+use diesel_named_lock::job::{JobError, JobOutcome, JobState, SingletonJob, read_ledger};
 use testkit::{backend::DbConnection, formats::*};
 
 use crate::{cost::count_round_trips, database::*};
@@ -167,4 +167,16 @@ fn making_a_key_with_an_interval_due_runs_that_key_at_once_and_nothing_else() {
             }
         }
     }
+}
+
+#[test]
+fn making_a_key_with_an_interval_due_starts_its_attempts_again() {
+    let database = database_with_ledger();
+    let mut conn = database.connect();
+    let key = job("attempts").once_for("a").at_most_every(DAY).max_attempts(3).fail_if_given_up();
+    (0..2).for_each(|_| run_and_fail(&key, &mut conn));
+    key.make_due(&mut conn).unwrap();
+    (0..3).for_each(|_| run_and_fail(&key, &mut conn));
+    assert_eq!(database.status(&key).runs, 5);
+    assert!(matches!(run(&key, &mut conn), Err(JobError::GivenUp { attempts: 3, .. })));
 }

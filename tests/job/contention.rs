@@ -6,11 +6,11 @@ use std::{
     time::Duration,
 };
 
-use diesel::{Connection, result::Error};
+use diesel::{Connection, connection::SimpleConnection, result::Error};
 use diesel_named_lock::job::{JobError, JobOutcome, SingletonJob};
-use testkit::{backend::DbConnection, common::*, hooks::before_statement};
+use testkit::{backend::DbConnection, common::*, hooks::before_statement, round_trips::warm_up};
 
-use crate::database::*;
+use crate::{cost::count_round_trips, database::*};
 
 const ERA: Duration = SingletonJob::MAX_INTERVAL;
 
@@ -129,4 +129,32 @@ fn hosts_that_call_before_the_period_begins_get_no_error() {
     };
     let outcomes = thread::scope(|scope| [(); 6].map(|()| scope.spawn(call)).map(|call| call.join().unwrap()));
     assert_eq!(outcomes.iter().filter(|outcome| **outcome == RAN).count(), 1, "{outcomes:?}");
+}
+
+#[test]
+fn a_host_gets_no_error_while_a_backup_keeps_the_winner_from_recording_its_start() {
+    let (database, job) = (database_with_ledger(), job("backup").once_per(ERA));
+    let [mut backup, mut winner, mut loser] = [(); 3].map(|()| database.connect());
+    backup.batch_execute("LOCK TABLES named_lock_ledger READ").unwrap();
+    let (own, session) = (job.clone(), id(&mut winner));
+    let winner = thread::spawn(move || run(&own, &mut winner).unwrap());
+    wait_until_running(session, "^INSERT INTO named_lock_ledger");
+    // The loser asks for its own database each time that the usual time for a start has passed.
+    loser.set_instrumentation(before_statement(2, "DATABASE()", move || drop(backup)));
+    assert_ne!(run(&job, &mut loser).unwrap(), RAN);
+    assert_eq!(winner.join().unwrap(), RAN);
+}
+
+#[test]
+fn a_call_that_finds_the_same_work_running_takes_9_round_trips() {
+    let database = database_with_ledger();
+    let mut conn = database.connect();
+    for job in &schedules(&job("busy"))[..3] {
+        let assert_busy = |conn: &mut DbConnection| assert!(matches!(run(job, conn), Ok(JobOutcome::Busy(Some(_)))));
+        during_run(job, &database, || {
+            warm_up(|| assert_busy(&mut conn));
+            assert_eq!(count_round_trips(&mut conn, assert_busy), 9);
+        });
+        conn.batch_execute("DELETE FROM named_lock_ledger").unwrap();
+    }
 }
