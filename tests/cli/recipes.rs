@@ -234,23 +234,22 @@ fn a_log_and_an_alert_in_the_crontab_line_are_unaffected_by_skipped_calls() {
 }
 
 #[test]
-fn the_job_of_the_crontab_line_can_be_run_again_by_hand_after_a_failure_and_after_a_success() {
-    let mut hosts = BackupHosts::new();
+fn the_job_of_the_crontab_line_runs_again_after_make_due_if_it_was_given_up_or_has_succeeded() {
+    let hosts = BackupHosts::new();
     for _ in 0..3 {
         assert_eq!(hosts.call("DUMP_STATUS=3").status, 3);
         hosts.let_minutes_pass(30);
     }
     assert_eq!(hosts.call("ROWS=given_up").stdout, "");
-    hosts.count = 1;
-    hosts.replace_options("--retry-backoff", "--max-time", "");
-    hosts.assert_call("ROWS=first", 0, "ping\n", "first");
-    hosts.assert_call("ROWS=second", 0, "", "first");
-    hosts.replace_options("--once-per", "--max-time", "--once-for again");
-    hosts.assert_call("ROWS=third", 0, "ping\n", "third");
+    for rows in ["first", "second"] {
+        assert_eq!(finish(tool_at(&hosts.database.url, &["make-due", &hosts.database.name])).status, 0);
+        hosts.assert_call(&format!("ROWS={rows}"), 0, "ping\n", rows);
+        hosts.assert_call("ROWS=skipped", 0, "", rows);
+    }
 }
 
 #[test]
-fn the_line_that_redoes_a_period_passes_that_period_to_the_command_once_for_each_key() {
+fn the_line_that_makes_up_for_a_period_passes_that_period_to_the_command_once() {
     let (arguments, folder) = recipe("named-lock run --env-file ", "report", "period");
     let database = database();
     init(&database, &[]);
@@ -264,12 +263,6 @@ fn the_line_that_redoes_a_period_passes_that_period_to_the_command_once_for_each
     };
     assert_eq!(run(&line), (0, format!("{period}\n")));
     assert_eq!(run(&line), (75, String::new()));
-    assert_eq!(run(&line.replace("redo-1", "redo-2")), (0, format!("{period}\n")));
-
-    // The variable does not reach the command if it is set before `named-lock`.
-    let env = format!("env NAMED_LOCK_PERIOD={period}");
-    let misplaced = format!("{env} {}", line.replace(&env, "").replace("redo-1", "redo-3"));
-    assert_eq!(run(&misplaced), (0, "\n".to_owned()));
 }
 
 #[test]

@@ -9,7 +9,6 @@ use testkit::{
 
 use crate::{fixture::*, run_as_job::Job};
 
-const RUNNING_AGAIN: &str = "docs/cli.md#running-a-job-again";
 const SPARE_TOKEN: &str = "docs/fencing.md#taking-a-spare-token";
 
 /// Returns the guide's command line that takes a spare token for `lock`, and prints it.
@@ -165,26 +164,14 @@ fn the_advice_for_a_renamed_lock_continues_its_tokens_and_changes_no_other_lock(
 }
 
 #[test]
-fn a_date_that_was_given_up_is_cleared_by_a_run_under_its_own_key_but_not_under_a_new_one() {
-    assert_guide_says(&RUNNING_AGAIN, &["never succeeded needs that same key again"]);
+fn the_alarm_for_a_date_that_was_given_up_ends_after_make_due_and_a_run_for_that_date() {
     let job = Job::new();
     let monitoring = || job.start("jobs", "--success-within 26h").status();
-    job.assert_run("--once-for 2027-01-01 --retry-backoff 5m --max-attempts 1 false", 1, "");
-    job.assert_run("--once-for 2027-01-02 --retry-backoff 5m --max-attempts 1 true", 0, "");
-    job.assert_run("--once-for 2027-01-01-redo-1 true", 0, "");
+    let line = |date: &str, command: &str| format!("--once-for {date} --retry-backoff 5m --max-attempts 1 {command}");
+    job.assert_run(&line("2027-01-01", "false"), 1, "");
+    job.assert_run(&line("2027-01-02", "true"), 0, "");
     assert_eq!(monitoring(), 2);
-    job.assert_run("--once-for 2027-01-01 printenv NAMED_LOCK_KEY", 0, "2027-01-01");
+    assert_eq!(job.start("make-due", "--once-for 2027-01-01").status(), 0);
+    job.assert_run(&line("2027-01-01", "printenv NAMED_LOCK_KEY"), 0, "2027-01-01");
     assert_eq!(monitoring(), 0);
-}
-
-#[test]
-fn a_redo_of_a_script_is_recorded_only_if_env_follows_all_options() {
-    assert_guide_says(&RUNNING_AGAIN, &["after the job's name and all options"]);
-    let command = guides_code(RUNNING_AGAIN, "env NAMED_LOCK_PERIOD=START sh");
-    let (job, command) = (Job::new(), command.replace("SCRIPT", "'echo $NAMED_LOCK_PERIOD'"));
-    for _ in 0..2 {
-        job.assert_run(&format!("{command} --once-for redo-1"), 0, "START");
-    }
-    job.assert_run(&format!("--once-for redo-1 {command}"), 0, "START");
-    job.assert_run(&format!("--once-for redo-1 {command}"), 75, "");
 }

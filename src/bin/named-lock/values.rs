@@ -5,8 +5,6 @@ use std::time::Duration;
 use diesel_named_lock::{InvalidName, LockName};
 use url::Url;
 
-use crate::output::print_stderr;
-
 /// Parses a lock name. Rewords the library's errors, because their advice is meant for Rust programmers.
 pub fn lock_name(text: &str) -> Result<LockName, String> {
     LockName::new(text).map_err(|error| match error {
@@ -54,13 +52,4 @@ pub fn positive_duration(text: &str) -> Result<Duration, String> {
 
 fn has_unit_m(text: &str) -> bool {
     text.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M")
-}
-
-/// Prints a warning if the duration `text` has the unit `M`, which is easily mistaken for minutes.
-pub fn warn_about_unit_m(option: &str, text: &str) {
-    if has_unit_m(text) {
-        print_stderr(format!(
-            "warning: {option} {text} may be longer than you intend (M is months, m is minutes); write `m` or `months`"
-        ));
-    }
 }

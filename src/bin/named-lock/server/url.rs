@@ -18,8 +18,7 @@ use super::{
     text_file::Setting,
     tls::{Mode, Tls},
 };
-use crate::failure::Failure;
-use crate::values::{duration, warn_about_unit_m};
+use crate::{failure::Failure, values::duration};
 
 /// The TCP keepalive time. Without keepalive, a run that waits for a lock would not notice that the server's host has
 /// vanished.
@@ -73,7 +72,6 @@ impl Address {
             None | Some(Ok(Duration::ZERO)) => RESPONSE_LIMIT,
             Some(time) => time.map_err(|why| format!("`connect_timeout`: {why}"))?,
         };
-        warn_about_unit_m("connect_timeout", &timeout_text.unwrap_or_default());
 
         let host = defaults.get("host").filter(|_| !has_url).or(url.host_str()).unwrap_or_default().to_owned();
         let unix_socket = take("unix_socket");
