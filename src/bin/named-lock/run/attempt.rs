@@ -206,14 +206,7 @@ impl Attempt<'_> {
             Err(_) if has_command_failed => Ok(()),
             Err(RunError::Work(failure)) => Err(failure),
             Err(RunError::Lock(error) | RunError::Job(JobError::Lock(error))) => Err(self.lock_failure(error)),
-            Err(RunError::Job(error)) => {
-                if matches!(error, JobError::OtherKeyRunning { .. })
-                    && let Some(not_run) = job::wait_for_start(&mut conn, &job).await
-                {
-                    return Err(not_run);
-                }
-                Err(error.into())
-            }
+            Err(RunError::Job(error)) => Err(error.into()),
             Ok(outcome) => {
                 let text = format!("job `{}` has {outcome}", job.name());
                 let JobOutcome::NotDue { .. } = outcome else { return Err(NotRun::Skipped(text)) };

@@ -9,9 +9,8 @@ use diesel_named_lock::{
     nonblocking::job::{JobRun, JobState, SingletonJob},
 };
 use humantime::{format_duration, format_rfc3339_seconds};
-use tokio::time::{Instant, sleep};
 
-use super::{attempt::NotRun, command::Variables, sql};
+use super::{attempt::NotRun, command::Variables};
 use crate::{
     exit_status,
     failure::Failure,
@@ -21,10 +20,6 @@ use crate::{
 
 /// The longest backoff, as a multiple of `--retry-backoff`. This factor allows the backoff to double five times.
 const MAX_BACKOFF_FACTOR: u32 = 32;
-
-/// How long [`wait_for_start`] waits, and how long it pauses between two reads.
-const START_WAIT: Duration = Duration::from_secs(2);
-const START_POLL: Duration = Duration::from_millis(50);
 
 // The lengths of a day, a month and a year in seconds, as humantime defines these units.
 const DAY: u64 = 24 * 60 * 60;
@@ -37,7 +32,8 @@ const YEAR: u64 = DAY * 36525 / 100;
 pub struct JobOptions {
     /// Skip the command if it has already succeeded in the current period, on any host. TIME is the length of a
     /// period. Periods follow the server's clock, in UTC. Give each schedule its own lock name. If an hourly job and a
-    /// daily job shared a name, an hourly run would also count as the daily run
+    /// daily job shared a name, an hourly run would also count as the daily run. If the lock is busy, the call may take
+    /// up to 12 seconds longer than -n or -w allows, in case the holder is just starting the same period
     #[arg(long, value_name = "TIME", value_parser = positive_duration, group = "job")]
     once_per: Option<Duration>,
 
@@ -47,7 +43,7 @@ pub struct JobOptions {
     offset: Option<Duration>,
 
     /// Skip the command if it has already succeeded for this key, such as a version or a date. If the lock is busy, the
-    /// call may take 2 seconds longer than -n or -w allows, in case the holder is just starting the same key
+    /// call may take up to 12 seconds longer than -n or -w allows, in case the holder is just starting the same key
     #[arg(long, value_name = "KEY", value_parser = key, group = "job")]
     pub once_for: Option<String>,
 
@@ -137,29 +133,6 @@ impl JobOptions {
                 NotRun::KeyNotDone(Failure { status: exit_status::NOT_ACQUIRED, text })
             }
         })
-    }
-}
-
-/// Waits briefly for the ledger to show that the job is running for its key, or has succeeded for it. Returns `None` if
-/// neither happens, or if the ledger can't be read.
-///
-/// When hosts call in the same instant, one of them has the lock but has not yet recorded its start. To the other
-/// hosts, that looks like a run for another key. They must not wait for the lock instead, because they would then start
-/// another attempt as soon as the first one fails.
-pub async fn wait_for_start(conn: &mut AsyncMysqlConnection, job: &SingletonJob) -> Option<NotRun> {
-    let (start, mut is_last_read) = (Instant::now(), false);
-    let text = |reason| format!("job `{}` has not run: {reason}", job.name());
-    loop {
-        sql::end_read(conn).await.ok()?;
-        match job.status(conn).await.ok()?.map(|status| status.state) {
-            Some(JobState::Running) => return Some(NotRun::Skipped(text("another call is running it for this key"))),
-            Some(JobState::Succeeded { .. }) => return Some(NotRun::Done(text("it has succeeded for this key"))),
-            _ if is_last_read => return None,
-            // A failed or abandoned run may be an earlier attempt, which stays in the ledger until the next start.
-            _ => sleep(START_POLL).await,
-        }
-        // Check the time before the read, so that the last read is recent even if this process has stalled.
-        is_last_read = start.elapsed() >= START_WAIT;
     }
 }
 

@@ -65,12 +65,6 @@ pub async fn limit_table_waits(conn: &mut AsyncMysqlConnection, limit: Duration)
     }
 }
 
-/// Ends the transaction that a read begins if the server has autocommit off. The next read would otherwise see the same
-/// snapshot.
-pub async fn end_read(conn: &mut AsyncMysqlConnection) -> QueryResult<()> {
-    conn.batch_execute("ROLLBACK AND NO CHAIN NO RELEASE").await
-}
-
 /// Disconnects by asking the server to end the session. Dropping the connection would only close the socket, and
 /// MariaDB logs a warning when that happens.
 pub async fn disconnect(mut conn: AsyncMysqlConnection) {
