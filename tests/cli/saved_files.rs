@@ -107,6 +107,8 @@ fn an_invalid_line_of_an_env_file_is_refused_if_the_url_depends_on_it() {
         "set DB_PORT=secret",
         "$env:DB_PORT = \"secret\"",
         "export A=1 DB_PORT=secret",
+        "export A DB_PORT=secret",
+        "export DB_PORT 3307",
     ] {
         assert_refused(log_in("", "--env-file", format!("# note\n{invalid}\n{url}")), "line 2");
     }
@@ -120,6 +122,8 @@ fn an_invalid_line_of_an_env_file_is_refused_if_the_url_depends_on_it() {
     let unrelated = "APP_NAME=My Shop\n# DB_PORT=1\n; DB_PORT=1\n// DATABASE_URL=old\nREM DB_PORT=1\nOLD-DB_PORT=1\n\
                      HELP=please set DB_PORT=1\necho $DB_PORT\nDB_PORT\nNAME=My Shop # DB_PORT=1";
     assert_logged_in(log_in("", "--env-file", format!("{unrelated}\n{valid}")));
+    let exports = "export DATABASE_URL DB_PORT\nexport DB_PORT HOST # note\nexport DB_PORT HOST=db";
+    assert_logged_in(log_in("", "--env-file", format!("{exports}\n{valid}\n{exports}")));
 }
 
 #[test]

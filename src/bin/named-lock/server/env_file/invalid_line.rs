@@ -10,9 +10,12 @@ pub fn assigned_names(line: &str) -> Vec<&str> {
         return Vec::new();
     }
     let line = line.split_once(" #").map_or(line, |(code, _)| code);
-    let line = line.strip_prefix("export ").unwrap_or(line).trim();
-    // A name that stands alone sets nothing. Docker takes its value from the environment, as we do.
-    let first_word = line.split_once(is_separator).map(|(word, _)| word);
+    let exported = line.strip_prefix("export ");
+    let line = exported.unwrap_or(line).trim();
+    // `export A B` only exports its names. A name that stands alone sets nothing either. Docker takes its value from
+    // the environment, as we do.
+    let is_export_list = exported.is_some() && line.split('=').take(1).flat_map(str::split_whitespace).all(is_name);
+    let first_word = line.split_once(is_separator).map(|(word, _)| word).filter(|_| !is_export_list);
 
     // Each of these parts comes before a `=`, so its last word may be a name.
     let mut parts = line.rsplit_once('=').into_iter().flat_map(|(before, _)| before.split('='));
@@ -26,6 +29,10 @@ pub fn assigned_names(line: &str) -> Vec<&str> {
 /// Returns the word at the end of `text`, ignoring quotes and the first character of operators such as `+=`.
 fn last_word(text: &str) -> Option<&str> {
     text.trim_end_matches(|c: char| c.is_whitespace() || "\"'+?:".contains(c)).rsplit(is_separator).next()
+}
+
+fn is_name(word: &str) -> bool {
+    !word.starts_with(char::is_numeric) && word.chars().all(|c| c.is_alphanumeric() || c == '_')
 }
 
 /// `$` is not a separator, because `$A` reads a variable and does not set it.
