@@ -371,3 +371,13 @@ fn a_command_that_exceeds_max_time_is_stopped_with_its_descendants() {
     assert_one_message(&ended.stderr, "was stopped after 300ms (--max-time)");
     assert_free(&name);
 }
+
+#[test]
+fn without_proc_the_daemon_of_a_failed_command_does_not_keep_the_lock() {
+    let Some(mut container) = container() else { return skip("user namespaces") };
+    let script = "mount -t tmpfs none /proc; named-lock run $0 -c 'setsid -f sh -c \"sleep 20; echo ended\"; exit 3'";
+    container.args(["sh", "-c", script, &unique_name("no_proc")]);
+    let ended = finish(container);
+    assert_eq!((ended.status, &*ended.stdout), (3, ""));
+    assert_one_message(&ended.stderr, "/proc");
+}

@@ -2,10 +2,13 @@
 
 use std::fs;
 
-use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use rustix::process::{Pid, Signal, getsid, kill_process, kill_process_group};
 use testkit::{common::*, program::Program};
 
-use crate::{descendants::pid, fixture::*};
+use crate::{
+    descendants::{is_running, pid},
+    fixture::*,
+};
 
 /// A run that leads its own process group, and whose command is or starts the script `./listener`.
 struct Run {
@@ -91,4 +94,36 @@ fn a_worker_that_outlives_its_script_gets_the_groups_sigterm_once() {
     run.program.stderr.wait_for(&format!("process {}", pid(&run.program, "command")));
     let ended = run.program.finish();
     assert_eq!((ended.status, ended.stdout.matches("got TERM").count()), (128 + 15, 1), "{ended:?}");
+}
+
+#[test]
+fn a_worker_that_starts_after_the_groups_sigterm_gets_sigterm() {
+    // `named-lock` can't tell which came first, because the supervisor is suspended until the worker is running.
+    let script = r#"trap "./listener worker <&3 & exit 1" TERM; exec 3<&0; echo "command=$$; supervisor=$PPID;"
+                    while :; do sleep 0.05; done"#;
+    let run = Run::start("", &format!("--grace 4 -c '{script}'"));
+    let supervisor = pid(&run.program, "supervisor");
+    wait_until("the supervisor to detach", || getsid(Some(supervisor)) == Ok(supervisor));
+    kill_process(supervisor, Signal::STOP).unwrap();
+    kill_process_group(run.launcher, Signal::TERM).unwrap();
+    let worker = pid(&run.program, "worker");
+    kill_process(supervisor, Signal::CONT).unwrap();
+    wait_until("the worker to be signalled", || run.count("worker got TERM") == 1 || !is_running(worker));
+    assert_eq!(run.count("worker got TERM"), 1, "{}", run.program.stderr);
+}
+
+#[test]
+fn each_signal_of_a_sender_that_never_sleeps_arrives() {
+    let run = Run::start("", "./listener");
+    let sender = format!("for _ in 1 2 3; do kill -USR1 {}; for _ in {{1..60000}}; do :; done; done", run.launcher);
+    assert_eq!(finish(shell(&sender)).status, 0);
+    run.assert_received(run.launcher, "USR1", 3);
+}
+
+#[test]
+fn sigterm_is_forwarded_after_max_time_has_expired() {
+    let run = Run::start("", "--max-time 2 --grace 1h ./listener");
+    run.assert_received(run.launcher, "TERM", 1);
+    kill_process(run.launcher, Signal::TERM).unwrap();
+    run.assert_received(run.launcher, "TERM", 2);
 }

@@ -1,7 +1,7 @@
 //! Tests that a command under `named-lock run` reacts to signals as it would without the wrapper. Also tests what
 //! happens to the processes that the command leaves behind.
 
-use rustix::process::{Pid, Signal, getpgid, kill_process, kill_process_group};
+use rustix::process::{Pid, Signal, getpgid, kill_process, kill_process_group, test_kill_process};
 use testkit::{common::*, program::Program};
 
 use crate::{
@@ -95,7 +95,8 @@ fn leftover_processes_are_killed_after_the_grace_period() {
 
 /// Starts a job on its own terminal, and waits until `script` is ready. Also returns the run's process group.
 fn start_job(job: &Job, script: &str) -> (Terminal, Program, Pid) {
-    let mut command = tool_at(&job.0.url, &["run", &job.0.name, "--once-per", "36500d", "bash", "-c"]);
+    let mut command =
+        tool_at(&job.0.url, &["run", &job.0.name, "--once-per", "36500d", "--grace", "0.1", "bash", "-c"]);
     let (terminal, program) =
         Terminal::start(command.arg(format!("{script}; echo \"job=$$;\"; until read -t 0.05; do :; done")));
     let group = getpgid(Some(pid(&program, "job"))).unwrap();
@@ -105,20 +106,21 @@ fn start_job(job: &Job, script: &str) -> (Terminal, Program, Pid) {
 #[test]
 fn a_job_that_was_told_to_stop_is_retried_even_if_it_exits_with_0() {
     type Stop = fn(&mut Terminal, Pid);
-    let stops: [(Stop, i32); 3] = [
+    let stops: [(Stop, i32); 4] = [
         (|_, launcher| kill_process(launcher, Signal::TERM).unwrap(), 128 + 15),
         (|_, group| kill_process_group(group, Signal::TERM).unwrap(), 128 + 15),
         (|terminal, _| terminal.type_in("\x03"), 128 + 2),
+        (|terminal, _| terminal.type_in("\x1c"), 128 + 3),
     ];
     let job = Job::new();
     for (stop, status) in stops {
-        let (mut terminal, mut program, group) = start_job(&job, "trap 'exit 0' INT TERM");
+        let (mut terminal, mut program, group) = start_job(&job, "trap 'exit 0' INT QUIT TERM");
         stop(&mut terminal, group);
         assert_eq!(program.status(), status, "{}", program.stdout);
         program.stdout.wait_for("counts as unfinished");
         assert_eq!(job.start("jobs", "--success-within 1d").status(), 2);
     }
-    job.assert_run("--once-per 36500d printenv NAMED_LOCK_ATTEMPT", 0, "4");
+    job.assert_run("--once-per 36500d printenv NAMED_LOCK_ATTEMPT", 0, "5");
 }
 
 #[test]
@@ -128,6 +130,58 @@ fn a_job_that_continues_after_sighup_or_sigusr1_succeeds() {
     [Signal::USR1, Signal::HUP].into_iter().for_each(|signal| kill_process(launcher, signal).unwrap());
     assert_eq!(program.status(), 0, "{}", program.stdout);
     job.assert_run("--once-per 36500d echo ran", 75, "");
+}
+
+#[test]
+fn a_job_that_continues_after_sigquit_or_ctrl_c_succeeds() {
+    let jobs = [Job::new(), Job::new()];
+    let mut runs = jobs.each_ref().map(|job| start_job(job, "trap 'sleep 2; exit 0' INT QUIT"));
+    kill_process(runs[0].2, Signal::QUIT).unwrap();
+    runs[1].0.type_in("\x03");
+    assert_eq!(runs.each_mut().map(|(_, program, _)| program.status()), [0, 0]);
+}
+
+#[test]
+fn the_worker_of_a_job_that_exits_with_0_after_ctrl_c_is_stopped() {
+    let job = Job::new();
+    let script = r#"trap '' HUP INT; sleep 60 & echo "worker=$!;"; trap 'exit 0' INT"#;
+    let (mut terminal, mut program, _) = start_job(&job, script);
+    let worker = pid(&program, "worker");
+    terminal.type_in("\x03");
+    assert_eq!((program.status(), is_running(worker)), (128 + 2, false));
+}
+
+#[test]
+fn a_job_that_signals_its_own_process_group_succeeds() {
+    for script in [
+        r#"trap "exit" INT TERM; trap "kill 0" EXIT; sleep 1 & true"#,
+        r#"trap "trap \"\" TERM; kill 0" EXIT"#,
+        r#"trap "" INT; kill -INT 0"#,
+    ] {
+        let job = Job::new();
+        let mut command = shell(&format!("setsid -w named-lock run --once-per 36500d $0 sh -c '{script}'"));
+        command.arg(&job.0.name).env("DATABASE_URL", &job.0.url);
+        let ended = finish(command);
+        assert_eq!(ended.status, 0, "{script}: {ended:?}");
+    }
+}
+
+#[test]
+fn a_job_that_was_told_to_stop_is_unfinished_even_if_it_then_signals_its_own_group() {
+    let job = Job::new();
+    let (_terminal, mut program, group) = start_job(&job, r#"trap 'trap "" TERM; kill 0; exit 0' TERM"#);
+    kill_process_group(group, Signal::TERM).unwrap();
+    assert_eq!(program.status(), 128 + 15, "{}", program.stdout);
+}
+
+#[test]
+fn a_signal_after_the_end_of_a_job_does_not_undo_its_success() {
+    let job = Job::new();
+    let mut program = job.start("run", r#"--once-for k -c 'setsid -f sleep 2; echo "job=$$;"'"#);
+    let command = pid(&program, "job");
+    wait_until("the command to be reaped", || test_kill_process(command).is_err());
+    program.signal(Signal::TERM);
+    assert_eq!(program.status(), 0);
 }
 
 #[test]

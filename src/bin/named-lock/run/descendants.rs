@@ -50,6 +50,11 @@ impl Descendants {
         Self { excluded, ..Self::default() }
     }
 
+    /// Replaces the processes that this tracker ignores.
+    pub fn exclude(&mut self, excluded: &[Pid]) {
+        self.excluded = excluded.to_vec();
+    }
+
     /// Returns a tracker for a command that will start in this process's current Unix session. Call this before
     /// starting the command, because the supervisor then moves to a new session.
     pub fn in_this_session() -> Self {

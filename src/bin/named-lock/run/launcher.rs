@@ -9,6 +9,7 @@
 //! is killed, the launcher kills the command. If both are killed, the witness does that (see the module `witness`).
 
 use std::{
+    collections::HashSet,
     env, io,
     os::unix::process::{CommandExt, parent_id},
     process::{self, Child, Command},
@@ -63,10 +64,18 @@ fn run_supervisor() -> io::Result<u8> {
         let _stop = stop;
         wait_for(supervisor)
     })?;
-    signals.for_each(None, |event, _| {
+    let mut requests = HashSet::new();
+    signals.for_each(None, supervisor, |event, _| {
         let _ = match event {
-            Event::Terminate(signal) | Event::Forward(signal) => kill_process(supervisor, signal),
-            Event::KeyboardInterrupt => kill_process(supervisor, signals::KEYBOARD_INTERRUPT),
+            // If the command repeats a request to stop, send no substitute, because it could overtake that request.
+            Event::Forward(signal) if !requests.contains(&signal.as_raw()) => {
+                kill_process(supervisor, signals::substitute(signal))
+            }
+            Event::Terminate(signal) | Event::Forward(signal) => {
+                requests.insert(signal.as_raw());
+                kill_process(supervisor, signal)
+            }
+            Event::KeyboardInterrupt(_) => kill_process(supervisor, signals::KEYBOARD_INTERRUPT),
             Event::Child => Ok(()),
         };
     });

@@ -7,19 +7,31 @@
 //! because a shell runs its trap only after its current foreground command has ended. When all of `--grace` has passed,
 //! the remaining processes get SIGKILL. Daemons (see the module `descendants`) are left running.
 //!
-//! A process that has received SIGTERM together with the command's process group does not get a second one.
+//! A process that has received SIGTERM together with the command's process group does not get a second one. We learn
+//! of that signal with a delay, so a process that started shortly before our check may have missed it. Such a process
+//! gets SIGTERM once half of `--grace` has passed.
 
-use std::{collections::HashMap, mem, time::Duration};
+use std::{
+    collections::{HashMap, HashSet},
+    mem,
+    time::Duration,
+};
 
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::Instant;
 
-use super::{descendants::Descendants, processes::processes};
+use super::{
+    descendants::Descendants,
+    processes::{processes, uptime},
+};
 use crate::output::spawn_print_stderr;
 
 /// The delay between finding an orphaned process and sending it SIGTERM. In this time, the process may become a daemon
 /// or exit by itself, as tee(1) does once it has written all of its input.
 const SETTLE_TIME: Duration = Duration::from_millis(500);
+
+/// We assume that we learn of a signal to the command's process group within this time.
+const REPORT_TIME: Duration = Duration::from_millis(500);
 
 pub struct Leftovers {
     grace: Duration,
@@ -32,6 +44,8 @@ pub struct Leftovers {
     existing_before_term: Vec<Pid>,
     /// The processes that have received a SIGTERM that was sent to their group.
     terminated_with_group: Vec<Pid>,
+    /// The members of that group that may have started after the signal.
+    maybe_terminated: HashSet<Pid>,
     has_killed: bool,
 }
 
@@ -43,13 +57,18 @@ impl Leftovers {
             first_term: None,
             existing_before_term: Vec::new(),
             terminated_with_group: Vec::new(),
+            maybe_terminated: HashSet::new(),
             has_killed: false,
         }
     }
 
-    /// Records that the current members of the process group `group` have received SIGTERM.
+    /// Records that the process group `group` has just received SIGTERM.
     pub fn record_group_term(&mut self, group: i32) {
-        self.terminated_with_group = processes().into_iter().filter(|it| it.group == group).map(|it| it.pid).collect();
+        let now = uptime().unwrap_or_default();
+        let members = processes().into_iter().filter(|it| it.group == group);
+        let (old, young): (Vec<_>, Vec<_>) = members.partition(|it| it.started + REPORT_TIME < now);
+        self.terminated_with_group = old.iter().map(|it| it.pid).collect();
+        self.maybe_terminated = young.iter().map(|it| it.pid).collect();
     }
 
     /// Sends the signals that are due, and returns whether only daemons remain. Call this periodically. While
@@ -81,7 +100,12 @@ impl Leftovers {
         for pid in work {
             let term_at = self.term_at.entry(pid).or_insert(Some(now + SETTLE_TIME));
             if term_at.take_if(|at| may_signal && *at <= now).is_some() {
-                self.first_term.get_or_insert(now);
+                let first_term = *self.first_term.get_or_insert(now);
+                if self.maybe_terminated.remove(&pid) && now - first_term < self.grace / 2 {
+                    *term_at = first_term.checked_add(self.grace / 2);
+                    spawn_print_stderr(format!("waiting for process {pid}, which may have received SIGTERM already"));
+                    continue;
+                }
                 let sent = (!self.terminated_with_group.contains(&pid)).then(|| kill_process(pid, Signal::TERM));
                 spawn_print_stderr(match sent {
                     None => format!("waiting for process {pid}, which has already received SIGTERM"),

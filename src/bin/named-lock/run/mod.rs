@@ -16,7 +16,8 @@
 //!    prints who holds the lock.
 //! 3. The module `supervise` starts the command, enforces `--max-time`, and forwards the signals that the module
 //!    `deliveries` selects. Meanwhile, the module `heartbeat` periodically confirms that the session still holds the
-//!    lock. If the lock is lost, `supervise` reacts as `--on-loss` specifies.
+//!    lock. If the lock is lost, `supervise` reacts as `--on-loss` specifies. The module `stop_requests` decides
+//!    whether a signal has stopped the command.
 //! 4. If the command was stopped, has crashed or has failed, the module `leftovers` ends the processes that the command
 //!    left running. The modules `descendants` and `processes` find those processes.
 //! 5. The module `attempt` records the result if the run is a job, and releases the lock. The watchdog limits the time
@@ -34,6 +35,7 @@ mod options;
 mod processes;
 mod signals;
 mod sql;
+mod stop_requests;
 mod supervise;
 pub mod unquoted_script;
 mod waiting;

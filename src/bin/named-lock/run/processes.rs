@@ -1,12 +1,16 @@
 //! Lists the processes of the system.
 
 use std::{
-    fs,
+    fs, iter,
     path::Path,
     process::{self, Command, Stdio},
+    time::Duration,
 };
 
 use rustix::process::Pid;
+
+/// The unit of the times in `/proc/PID/stat`.
+const TICK_MILLIS: u64 = 10;
 
 pub struct Process {
     pub pid: Pid,
@@ -20,12 +24,24 @@ pub struct Process {
     /// Whether the process's main thread is running, or is waiting for a processor or a disk. Always false on systems
     /// other than Linux.
     pub is_busy: bool,
+    /// The processor time that the process has used. Always zero on systems other than Linux.
+    pub processor_time: Duration,
+    /// The system's [`uptime`] when the process started. Always zero on systems other than Linux.
+    pub started: Duration,
 }
 
 impl Process {
     fn parse(pid: &str, parent: &str) -> Option<Self> {
         let [pid, parent] = [pid, parent].map(|number| Pid::from_raw(number.trim().parse().ok()?));
-        Some(Self { pid: pid?, parent, group: 0, session: 0, is_busy: false })
+        Some(Self {
+            pid: pid?,
+            parent,
+            group: 0,
+            session: 0,
+            is_busy: false,
+            processor_time: Duration::ZERO,
+            started: Duration::ZERO,
+        })
     }
 }
 
@@ -36,6 +52,17 @@ pub fn processes() -> Vec<Process> {
 /// Looks up one process. Returns `None` if it does not exist, and on systems other than Linux.
 pub fn process(pid: Pid) -> Option<Process> {
     has_own_proc().then(|| from_stat(Path::new(&format!("/proc/{pid}"))))?
+}
+
+/// Returns whether `pid` is a descendant of `ancestor`. Returns `false` once `pid` has been reaped, and on systems other
+/// than Linux.
+pub fn descends_from(pid: Pid, ancestor: Pid) -> bool {
+    iter::successors(process(pid), |child| process(child.parent?)).any(|it| it.parent == Some(ancestor))
+}
+
+/// Returns the time since the system started, or `None` if `/proc` does not show it.
+pub fn uptime() -> Option<Duration> {
+    Duration::try_from_secs_f64(fs::read_to_string("/proc/uptime").ok()?.split(' ').next()?.parse().ok()?).ok()
 }
 
 pub fn own_session() -> i32 {
@@ -62,10 +89,18 @@ fn from_stat(folder: &Path) -> Option<Process> {
     // closing parenthesis.
     let stat = fs::read(folder.join("stat")).ok()?;
     let stat = String::from_utf8_lossy(&stat);
-    let mut fields = stat.rsplit_once(") ")?.1.split(' ');
-    let is_busy = matches!(fields.next()?, "R" | "D");
-    let process = Process::parse(stat.split(' ').next()?, fields.next()?)?;
-    Some(Process { group: fields.next()?.parse().ok()?, session: fields.next()?.parse().ok()?, is_busy, ..process })
+    let fields: Vec<_> = stat.rsplit_once(") ")?.1.split(' ').collect();
+    // proc_pid_stat(5) numbers the fields from 1, and the state is field 3.
+    let field = |number: usize| fields.get(number - 3).copied();
+    let time = |number| Some(Duration::from_millis(field(number)?.parse::<u64>().ok()?.saturating_mul(TICK_MILLIS)));
+    Some(Process {
+        is_busy: matches!(field(3)?, "R" | "D"),
+        group: field(5)?.parse().ok()?,
+        session: field(6)?.parse().ok()?,
+        processor_time: time(14)? + time(15)?,
+        started: time(22)?,
+        ..Process::parse(stat.split(' ').next()?, field(4)?)?
+    })
 }
 
 fn from_ps() -> Option<Vec<Process>> {

@@ -20,12 +20,21 @@ use signal_hook::{
     },
 };
 
-use super::processes::process;
+use super::processes::{descends_from, process};
 use crate::exit_status;
 
 /// The signal with which the launcher process reports Ctrl-C to the supervisor process. Processes ignore SIGURG by
 /// default.
 pub const KEYBOARD_INTERRUPT: Signal = Signal::URG;
+
+/// The launcher reports a signal that the command or a descendant has sent as another signal, because a signal can't
+/// carry its original sender. Each pair has the original and its substitute, for which the supervisor has no other use.
+const SUBSTITUTES: [(Signal, Signal); 4] = [
+    (Signal::TERM, Signal::CONT),
+    (Signal::INT, Signal::XCPU),
+    (Signal::HUP, Signal::SYS),
+    (Signal::QUIT, Signal::TRAP),
+];
 
 const TERMINATING: [Signal; 4] = [Signal::INT, Signal::TERM, Signal::HUP, Signal::QUIT];
 const FORWARDED: &[Signal] = &[
@@ -44,6 +53,9 @@ const FORWARDED: &[Signal] = &[
 const SENDER_LIMIT: Duration = Duration::from_millis(500);
 const SENDER_POLL: Duration = Duration::from_micros(200);
 
+/// A sender that has used this much processor time since its signal has moved on to other work.
+const SENDER_WORK: Duration = Duration::from_millis(20);
+
 /// How a signal has reached this process.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Route {
@@ -57,11 +69,12 @@ pub enum Event {
     Child,
     /// A signal that asks the command to stop.
     Terminate(Signal),
-    /// A signal that is passed on to the command, but is not a request to stop.
+    /// A signal that is passed on to the command, but is not a request to stop. That includes any signal that the
+    /// command or a descendant has sent, as a script does when it cleans up with `kill 0`.
     Forward(Signal),
     /// The terminal has sent SIGINT or SIGQUIT, which the command has received directly. We don't forward the signal,
     /// because many programs skip their cleanup if they receive it twice.
-    KeyboardInterrupt,
+    KeyboardInterrupt(Signal),
 }
 
 impl Event {
@@ -69,7 +82,7 @@ impl Event {
     /// SIGINT or SIGQUIT to the process group has the same effect as Ctrl-C.
     pub fn from_group(signal: Signal) -> Self {
         match signal {
-            Signal::INT | Signal::QUIT => Self::KeyboardInterrupt,
+            Signal::INT | Signal::QUIT => Self::KeyboardInterrupt(signal),
             signal => Self::from_process(signal),
         }
     }
@@ -98,16 +111,24 @@ impl Signals {
         Ok(Self(signals))
     }
 
+    /// Like [`Self::catch`], but also catches the signals that only the launcher sends.
+    pub fn catch_in_supervisor() -> io::Result<Self> {
+        let signals = Self::catch()?;
+        SUBSTITUTES.iter().try_for_each(|(_, substitute)| signals.0.add_signal(substitute.as_raw()))?;
+        Ok(signals)
+    }
+
     /// Returns a handle with which another thread can end [`Self::for_each`].
     pub fn handle(&self) -> Handle {
         self.0.handle()
     }
 
     /// Blocks, and calls `handle` for each event. `launcher` is the launcher's id if this process is a supervisor.
+    /// `supervisor` is the id of the command's parent, which may be this process.
     ///
     /// A sender may signal this process first, and then its whole group, as timeout(1) does. So each event is held back
-    /// until its sender has finished, and the sender's repetitions in that time are dropped.
-    pub fn for_each(mut self, launcher: Option<Pid>, mut handle: impl FnMut(Event, Route)) {
+    /// until its sender has finished, and one repetition in that time is dropped.
+    pub fn for_each(mut self, launcher: Option<Pid>, supervisor: Pid, mut handle: impl FnMut(Event, Route)) {
         let route = |origin: &Origin| match sender(origin) {
             Some(sender) if Some(sender) == launcher => Route::Launcher,
             _ => Route::Direct,
@@ -116,12 +137,17 @@ impl Signals {
         while !self.0.is_closed() {
             queue.extend(self.0.wait());
             while let Some(origin) = queue.pop_front() {
+                let mut is_from_command = false;
                 if let Some(pid) = sender(&origin).filter(|_| route(&origin) == Route::Direct) {
-                    wait_for_sender(pid);
+                    is_from_command = descends_from(pid, supervisor);
+                    let has_finished = wait_for_sender(pid);
                     queue.extend(self.0.pending());
-                    queue.retain(|other| (other.signal, sender(other)) != (origin.signal, Some(pid)));
+                    let is_repetition = |other: &Origin| (other.signal, sender(other)) == (origin.signal, Some(pid));
+                    if has_finished && let Some(index) = queue.iter().position(is_repetition) {
+                        queue.remove(index);
+                    }
                 }
-                if let Some(event) = event(&origin) {
+                if let Some(event) = event(&origin, route(&origin), is_from_command) {
                     handle(event, route(&origin));
                 }
             }
@@ -134,12 +160,23 @@ fn sender(origin: &Origin) -> Option<Pid> {
     Pid::from_raw(origin.process.as_ref().filter(|_| matches!(origin.cause, Cause::Sent(_)))?.pid)
 }
 
-/// Waits until `sender` sleeps or has ended, which shows that it has sent all of its signals.
-fn wait_for_sender(sender: Pid) {
-    let start = Instant::now();
-    while process(sender).is_some_and(|sender| sender.is_busy) && start.elapsed() < SENDER_LIMIT {
+/// Waits until `sender` sleeps or has ended, which shows that it has sent all of its signals. Returns `false` if the
+/// sender keeps working instead.
+fn wait_for_sender(sender: Pid) -> bool {
+    let (start, mut used_at_start) = (Instant::now(), None);
+    while let Some(sender) = process(sender).filter(|sender| sender.is_busy) {
+        let used = sender.processor_time.saturating_sub(*used_at_start.get_or_insert(sender.processor_time));
+        if used >= SENDER_WORK || start.elapsed() >= SENDER_LIMIT {
+            return false;
+        }
         thread::sleep(SENDER_POLL);
     }
+    true
+}
+
+/// Returns the signal with which the launcher reports `signal` if it is not a request to stop.
+pub fn substitute(signal: Signal) -> Signal {
+    SUBSTITUTES.iter().find(|(original, _)| *original == signal).map_or(signal, |(_, substitute)| *substitute)
 }
 
 /// Returns the signals that the program passes on to the command.
@@ -184,12 +221,18 @@ pub fn reraise(status: u8) {
     }
 }
 
-fn event(origin: &Origin) -> Option<Event> {
-    Some(match (Signal::from_named_raw(origin.signal)?, origin.cause) {
+fn event(origin: &Origin, route: Route, is_from_command: bool) -> Option<Event> {
+    let signal = Signal::from_named_raw(origin.signal)?;
+    if let Some((original, _)) = SUBSTITUTES.iter().find(|(_, substitute)| *substitute == signal) {
+        return (route == Route::Launcher).then_some(Event::Forward(*original));
+    }
+    Some(match (signal, origin.cause) {
         (Signal::CHILD, _) => Event::Child,
-        (Signal::INT | Signal::QUIT, Cause::Kernel) | (KEYBOARD_INTERRUPT, _) => Event::KeyboardInterrupt,
+        (Signal::INT | Signal::QUIT, Cause::Kernel) => Event::KeyboardInterrupt(signal),
+        (KEYBOARD_INTERRUPT, _) => Event::KeyboardInterrupt(Signal::INT),
         (Signal::WINCH, Cause::Kernel) => return None,
-        (signal, _) => Event::from_process(signal),
+        _ if is_from_command => Event::Forward(signal),
+        _ => Event::from_process(signal),
     })
 }
 

@@ -3,7 +3,9 @@
 
 use std::{pin::pin, thread, time::Duration};
 
-use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpid, kill_process, wait};
+use rustix::process::{
+    Pid, Signal, WaitId, WaitIdOptions, WaitOptions, WaitStatus, getpid, kill_process, wait, waitid,
+};
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep_until},
@@ -16,8 +18,9 @@ use super::{
     launcher::launcher,
     leftovers::Leftovers,
     options::{OnLoss, RunOptions},
-    processes::process,
+    processes::{process, processes},
     signals::{Event, Route, Signals},
+    stop_requests::StopRequests,
     witness::Witness,
 };
 use crate::{exit_status, failure::Failure, output::spawn_print_stderr};
@@ -26,13 +29,12 @@ use crate::{exit_status, failure::Failure, output::spawn_print_stderr};
 /// because this process may have inherited a signal mask that blocks it.
 const POLL: Duration = Duration::from_millis(250);
 
-/// How long we wait for the launcher process to report a signal. A signal to the process group may end the command
-/// before that report reaches us. The witness may be missing, and can't tell Ctrl-C from a SIGINT that a program sent.
+/// How long we wait for the launcher process to report a signal if there is no witness. A signal to the process group
+/// may end the command before that report reaches us.
 const SIGNAL_DELAY: Duration = Duration::from_millis(250);
 
-/// If the command keeps running for this long after a SIGHUP and then exits with 0, we assume that it treated the
-/// signal as a request to reload, and not as a request to stop.
-const RELOAD_TIME: Duration = Duration::from_secs(1);
+const NO_PROCESS_LIST: &str =
+    "the command has left processes running, which continue without the lock because /proc does not list them";
 
 /// Runs the command, and returns its exit status once the lock may be released.
 ///
@@ -45,8 +47,9 @@ pub async fn supervise(
     lost: impl Future<Output = Instant>,
 ) -> Result<u8, Failure> {
     let (sender, mut events) = mpsc::unbounded_channel();
-    let receive = move |signals: Signals| signals.for_each(launcher(), |event, route| _ = sender.send((event, route)));
-    Signals::catch()
+    let receive =
+        move |signals: Signals| signals.for_each(launcher(), getpid(), |event, route| _ = sender.send((event, route)));
+    Signals::catch_in_supervisor()
         .and_then(|signals| thread::Builder::new().name("signals".into()).spawn(move || receive(signals)))
         .map_err(|error| Failure::unavailable(format!("signals can't be handled: {error}")))?;
     let supervised = SupervisedCommand::start(options, variables, witness).await?;
@@ -78,19 +81,18 @@ struct SupervisedCommand<'a> {
     /// The process group in which the command and the witness start, or `None` if the system does not reveal it.
     group: Option<i32>,
     witness: Witness,
+    /// Whether the witness reports the signals to `group`.
+    is_witnessed: bool,
     deliveries: Deliveries,
     descendants: Descendants,
     /// The wait status and the end time of the command's own process, once that process has been reaped.
     ended: Option<(WaitStatus, Instant)>,
     leftovers: Leftovers,
-    /// The last signal that asked the command to stop.
-    stop_signal: Option<Signal>,
-    /// The time of the last SIGHUP. This is `None` once any other signal has asked the command to stop.
-    hangup_at: Option<Instant>,
+    stop_requests: StopRequests,
+    /// The last signal for which we have recorded the Unix sessions of the command's processes.
+    sessions_recorded_for: Option<Signal>,
     /// Whether we have signalled all descendants, because the lock was lost or `--max-time` expired.
     is_aborted: bool,
-    /// Whether the command's process group has received SIGINT or SIGQUIT, as it does for Ctrl-C.
-    was_interrupted: bool,
     has_timed_out: bool,
     /// The time at which `--max-time` expires.
     time_out_at: Option<Instant>,
@@ -110,6 +112,7 @@ impl<'a> SupervisedCommand<'a> {
         Ok(Self {
             options,
             command,
+            is_witnessed: group.and(witness.pid()).is_some(),
             witness,
             group,
             deliveries: Deliveries::default(),
@@ -117,9 +120,8 @@ impl<'a> SupervisedCommand<'a> {
             leftovers: Leftovers::new(options.grace),
             is_aborted: false,
             ended: None,
-            stop_signal: None,
-            hangup_at: None,
-            was_interrupted: false,
+            stop_requests: StopRequests::default(),
+            sessions_recorded_for: None,
             has_timed_out: false,
             time_out_at: options.max_time.and_then(|limit| Instant::now().checked_add(limit)),
             kill_at: None,
@@ -129,17 +131,28 @@ impl<'a> SupervisedCommand<'a> {
     /// Reaps ended children, and sends any signals that are due to the processes that the command left behind. Returns
     /// the command's exit status once the lock may be released, and `None` until then.
     async fn exit_status(&mut self) -> Option<u8> {
-        self.reap();
-        let (status, at) = self.ended?;
-        // A signal to the process group may have ended the command before the launcher could report that signal.
-        self.witness.finish().await.into_iter().for_each(|signal| self.on_group_signal(signal));
+        if self.ended.is_none() {
+            self.reap_until_command_ends()?;
+            self.witness.finish().await.into_iter().for_each(|signal| self.on_group_signal(signal));
+            // The launcher can identify the sender of a signal only until that process is reaped.
+            if self.stop_requests.awaits_launcher() {
+                return None;
+            }
+        }
         let has_descendants = self.reap() | self.descendants.has_orphans();
+        let (status, at) = self.ended?;
         let is_over = if !has_descendants || self.is_aborted {
             !has_descendants
-        } else if status.exit_status() == Some(0) && self.is_normal_exit(status) {
-            // After a success, we treat the remaining processes as daemons and leave them running. But first wait
-            // briefly, because the launcher may still report a signal that makes the exit abnormal.
-            at.elapsed() >= SIGNAL_DELAY
+        } else if status.exit_status() == Some(0) && self.has_exited_by_itself() {
+            // After a success, we treat the remaining processes as daemons and leave them running.
+            self.is_witnessed || at.elapsed() >= SIGNAL_DELAY
+        } else if self.has_exited_by_itself() && self.group.is_none() && processes().is_empty() {
+            // We can't stop the remaining processes, and waiting for a daemon would keep the lock forever.
+            let is_over = at.elapsed() >= SIGNAL_DELAY;
+            if is_over {
+                spawn_print_stderr(NO_PROCESS_LIST.into());
+            }
+            is_over
         } else {
             if status.exited() {
                 self.descendants.record_sessions_after_failure(self.command);
@@ -147,43 +160,54 @@ impl<'a> SupervisedCommand<'a> {
             // After any other end, the remaining processes may be unfinished work, so end them. If Ctrl-C was the
             // only signal, those processes have also received Ctrl-C and may be cleaning up. In that case, give them
             // `--grace` before sending SIGTERM.
-            let may_signal = !self.was_interrupted || self.stop_signal.is_some() || at.elapsed() >= self.options.grace;
+            let may_signal = !self.stop_requests.are_only_from_terminal() || at.elapsed() >= self.options.grace;
             self.leftovers.send_due_signals(&self.descendants, may_signal)
         };
         is_over.then(|| exit_status::from_wait_status(status))
     }
 
     /// Returns whether the command exited by itself, as opposed to being stopped or killed.
-    ///
-    /// An exit with status 0 also counts as normal after Ctrl-C, because an interactive command may handle Ctrl-C and
-    /// carry on. The same applies after a SIGHUP that the command treated as a request to reload.
-    fn is_normal_exit(&self, status: WaitStatus) -> bool {
-        !self.is_aborted
-            && self.stopped_by().is_none()
-            && status.exit_status().is_some_and(|code| code == 0 || !self.was_interrupted)
+    fn has_exited_by_itself(&self) -> bool {
+        !self.is_aborted && self.stopped_by().is_none() && self.ended.is_some_and(|(status, _)| status.exited())
     }
 
-    /// Returns the last signal that asked the command to stop, unless the command treated it as a request to reload.
+    /// Returns the signal that has stopped the command. The run is then unfinished, and its leftovers must be ended.
     fn stopped_by(&self) -> Option<Signal> {
-        let was_reloaded = self
-            .hangup_at
-            .zip(self.ended)
-            .is_some_and(|(hangup, (status, end))| status.exit_status() == Some(0) && end >= hangup + RELOAD_TIME);
-        self.stop_signal.filter(|_| !was_reloaded)
+        self.ended.and_then(|(status, end)| self.stop_requests.stopped_by(status, end))
     }
 
-    /// Reaps all children that have ended, and records the end of the command. Returns whether any child remains.
+    /// Reaps the orphans that have ended, but not the command. Returns `None` while the command is running.
+    fn reap_until_command_ends(&mut self) -> Option<()> {
+        let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+        // The command may end just before `reap_one`, which then reaps it after all.
+        while self.ended.is_none() {
+            waitid(WaitId::All, options).ok()??;
+            if waitid(WaitId::Pid(self.command), options).ok()?.is_some() {
+                break;
+            }
+            let _ = self.reap_one();
+        }
+        Some(())
+    }
+
+    /// Reaps all children that have ended. Returns whether any child remains.
     fn reap(&mut self) -> bool {
         loop {
-            match wait(WaitOptions::NOHANG) {
-                Ok(Some((pid, status))) if Some(pid) == self.running_pid() => {
-                    self.ended = Some((status, Instant::now()))
-                }
-                Ok(Some(_)) => {}
-                Ok(None) => return true,
-                Err(_) => return false,
+            match self.reap_one() {
+                Ok(true) => {}
+                result => return result.is_ok(),
             }
         }
+    }
+
+    /// Reaps one child, and records its end if it is the command. Returns `false` if no child has ended, and an error
+    /// if there is no child.
+    fn reap_one(&mut self) -> rustix::io::Result<bool> {
+        let Some((pid, status)) = wait(WaitOptions::NOHANG)? else { return Ok(false) };
+        if Some(pid) == self.running_pid() {
+            self.ended = Some((status, Instant::now()));
+        }
+        Ok(true)
     }
 
     /// Returns the command's process id, or `None` once the command has been reaped and the system may have reused the
@@ -198,7 +222,7 @@ impl<'a> SupervisedCommand<'a> {
             let text = format!("`{name}` was stopped after {limit} (--max-time)");
             return Err(Failure { status: exit_status::TIMED_OUT, text });
         }
-        match self.stopped_by().or(self.was_interrupted.then_some(Signal::INT)) {
+        match self.stopped_by() {
             _ if status != exit_status::OK => Ok(status),
             // Many programs exit with 0 after an orderly shutdown, so that status does not prove that the work is done.
             Some(signal) if self.options.job.is_given() && !self.is_aborted => Err(Failure {
@@ -218,7 +242,8 @@ impl<'a> SupervisedCommand<'a> {
             return;
         }
         self.witness.catch_up().await.into_iter().for_each(|signal| self.on_group_signal(signal));
-        self.record_stop(event);
+        self.stop_requests.record(event);
+        self.record_sessions(event);
         if let (Event::Terminate(signal) | Event::Forward(signal), Some(command)) = (event, self.running_pid()) {
             if self.deliveries.must_forward(signal, route) {
                 let _ = kill_process(command, signal);
@@ -235,34 +260,28 @@ impl<'a> SupervisedCommand<'a> {
         // The command may have moved to another group, as timeout(1) does. It then depends on us for the signal.
         if self.running_pid().and_then(process).is_none_or(|command| command.group == group) {
             self.deliveries.record(signal);
-            self.record_stop(Event::from_group(signal));
+            self.stop_requests.record_witnessed(signal);
+            self.record_sessions(Event::from_group(signal));
         }
         if signal == Signal::TERM {
             self.leftovers.record_group_term(group);
         }
     }
 
-    /// Updates the state if `event` asks the command to stop.
-    fn record_stop(&mut self, event: Event) {
-        if let Event::Terminate(signal) = event {
-            let may_reload = signal == Signal::HUP && (self.stop_signal.is_none() || self.hangup_at.is_some());
-            self.hangup_at = may_reload.then(Instant::now);
-        }
+    /// Records the Unix sessions of the command's work if `event` may stop the command.
+    fn record_sessions(&mut self, event: Event) {
         match event {
             // Record the sessions (see setsid(2)) of the command's processes, unless this signal repeats the previous
             // one. The command may have started a daemon in response to the first signal, and that daemon must not
             // count as unfinished work.
-            Event::Terminate(signal) if self.stop_signal != Some(signal) => {
-                self.stop_signal = Some(signal);
+            Event::Terminate(signal) if self.sessions_recorded_for != Some(signal) => {
+                self.sessions_recorded_for = Some(signal);
                 self.descendants.record_work_sessions(self.running_pid());
             }
             // Ctrl-C reaches the command before we learn of the signal, and the command may have responded by moving to
             // a new session (see setsid(2)). Pass `None`, so that the processes in the new session don't count as
             // unfinished work.
-            Event::KeyboardInterrupt => {
-                self.was_interrupted = true;
-                self.descendants.record_work_sessions(None);
-            }
+            Event::KeyboardInterrupt(_) => self.descendants.record_work_sessions(None),
             _ => {}
         }
     }
@@ -289,8 +308,7 @@ impl<'a> SupervisedCommand<'a> {
 
     fn on_timers(&mut self) {
         let now = Instant::now();
-        let has_ended_normally = self.ended.is_some_and(|(status, _)| self.is_normal_exit(status));
-        if self.time_out_at.take_if(|at| *at <= now).is_some() && !has_ended_normally {
+        if self.time_out_at.take_if(|at| *at <= now).is_some() && !self.has_exited_by_itself() {
             self.has_timed_out = true;
             self.terminate();
         }
@@ -313,6 +331,8 @@ impl<'a> SupervisedCommand<'a> {
 
     fn signal_all(&mut self, signal: Signal) {
         self.is_aborted = true;
+        // Spare the witness. Its report would make the next such signal from outside look like a duplicate.
+        self.descendants.exclude(self.witness.pid().as_slice());
         self.descendants.signal(self.running_pid().as_slice(), signal);
     }
 }

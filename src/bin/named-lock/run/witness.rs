@@ -59,6 +59,11 @@ impl Witness {
         Self(cfg!(target_os = "linux").then(Shell::start).and_then(Result::ok))
     }
 
+    /// Returns the witness's process id, or `None` if there is no witness.
+    pub fn pid(&self) -> Option<Pid> {
+        self.0.as_ref().map(|shell| Pid::from_child(&shell.process))
+    }
+
     /// Tells the witness which process to kill if the supervisor dies before [`Self::finish`]. If the supervisor dies
     /// between starting the command and this call, the command survives.
     pub async fn guard(&mut self, command: Pid) {
