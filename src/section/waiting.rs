@@ -59,7 +59,11 @@ async fn wait_once<D: Driver<C>, C>(
 ) -> Result<Response, NamedLockError> {
     let response = match wait {
         Wait::Seconds(seconds) => {
-            request_locks::<D, C, _>(conn, &GetLock { name, seconds }, state).await.map(|response| (response, true))
+            let statement = GetLock { name, seconds, reads_transport: D::uses_mysql_async() };
+            D::query_diagnosed(conn, &statement).await.map(|(response, found)| {
+                *state = Some(found);
+                (response, true)
+            })
         }
         // MariaDB waits for the fractional timeout. MySQL can't wait for a fraction of a second, so on MySQL this
         // statement only tries once, and a second statement below does the waiting. A free lock thus takes one round

@@ -11,7 +11,12 @@ use diesel::{
     sql_types::{BigInt, Double, Integer, Nullable, Unsigned},
 };
 
-use super::{Statement, backend::NamedLockBackend, cached, no_static_query_id, push_name};
+use super::{
+    Statement,
+    backend::NamedLockBackend,
+    cached, no_static_query_id, push_name,
+    state::{SessionState, push_state},
+};
 use crate::{name::LockName, session::ConnectionId, time::Timeout};
 
 /// The server's response to a request for a lock.
@@ -45,9 +50,14 @@ fn read(response: Option<i32>, session: Option<u64>) -> Response {
 ///
 /// If this session already holds the lock, the statement returns 2 instead of calling `GET_LOCK`. Another call would
 /// increase the lock's count, and one release would then not free the lock.
+///
+/// Most sections use this statement, so it returns the [`SessionState`] in the lowest bits of the session's id. A
+/// separate column would make a section about 2% slower.
 pub(crate) struct GetLock<'a> {
     pub(crate) name: &'a LockName,
     pub(crate) seconds: u32,
+    /// As in [`WithState`](super::state::WithState).
+    pub(crate) reads_transport: bool,
 }
 
 /// Acquires a lock with a fractional timeout on MariaDB, and tries once without waiting on MySQL.
@@ -95,8 +105,13 @@ impl<DB: NamedLockBackend> QueryFragment<DB> for GetLock<'_> {
         push_get_lock(&mut out, self.name)?;
         out.push_sql(", ");
         DB::bind::<Unsigned<Integer>, _>(&mut out, &self.seconds)?;
-        out.push_sql(")) result, ");
-        push_session(&mut out, self.name)
+        // This is the column of `push_session`, with 0 in place of NULL, shifted by `SessionState::BITS`.
+        out.push_sql(")) result, IF(IS_USED_LOCK(");
+        push_name(&mut out, self.name)?;
+        out.push_sql(") = CONNECTION_ID(), CONNECTION_ID(), 0) << 6 | ");
+        push_state(&mut out, self.reads_transport);
+        out.push_sql(" id");
+        Ok(())
     }
 }
 
@@ -122,7 +137,7 @@ impl<DB: NamedLockBackend> QueryFragment<DB> for GetLockOnMysql<'_> {
 }
 
 impl Query for GetLock<'_> {
-    type SqlType = (Nullable<Integer>, Nullable<Unsigned<BigInt>>);
+    type SqlType = (Nullable<Integer>, Unsigned<BigInt>);
 }
 
 impl Query for GetLockOrTryOnce<'_> {
@@ -137,15 +152,16 @@ cached!(GetLock<'_> => GetLock<'static>, GetLockOrTryOnce<'_> => GetLockOrTryOnc
 no_static_query_id!(GetLockOnMysql<'_>);
 
 impl Statement for GetLock<'_> {
-    type Row = (Option<i32>, Option<u64>);
-    type Response = Response;
+    type Row = (Option<i32>, u64);
+    type Response = (Response, SessionState);
 
     fn wait(&self) -> Duration {
         Duration::from_secs(self.seconds.into())
     }
 
-    fn read(&self, (response, session): Self::Row) -> Response {
-        read(response, session)
+    fn read(&self, (response, bits): Self::Row) -> (Response, SessionState) {
+        let session = Some(bits >> SessionState::BITS).filter(|&session| session != 0);
+        (read(response, session), SessionState::from_bits(bits))
     }
 }
 

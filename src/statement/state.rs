@@ -27,6 +27,39 @@ pub(crate) struct SessionState {
     pub(crate) in_transaction: Option<bool>,
 }
 
+impl SessionState {
+    /// How many of the lowest bits the expression of [`push_state`] uses.
+    pub(super) const BITS: u32 = 6;
+
+    /// Decodes the value of [`push_state`]'s expression. Ignores any higher bits.
+    pub(super) fn from_bits(bits: u64) -> Self {
+        let bit = |index: u8| bits >> index & 1 == 1;
+        Self {
+            is_read_only: bit(0),
+            autocommit: bit(1),
+            chains_commits: bit(2),
+            is_transport_accepted: !bit(3),
+            in_transaction: bit(4).then_some(bit(5)),
+        }
+    }
+}
+
+/// Pushes an expression that combines the bits of the [`SessionState`] with `|`. [`WithState`] explains
+/// `reads_transport`.
+pub(super) fn push_state<DB: NamedLockBackend>(out: &mut AstPass<'_, '_, DB>, reads_transport: bool) {
+    // Only MySQL reads `/*!50700 */`, and only MariaDB `/*M! */`. In MariaDB 12 and later, `read_only` is one of
+    // several words instead of a number. `LOCATE` compares it with `0` and `OFF`, and is faster than `IN`.
+    // Likewise, it is faster to recognise `CHAIN` by its length than to compare it.
+    out.push_sql(
+        "/*!50700 @@global.read_only | @@global.innodb_read_only */ \
+         /*M! (LOCATE(@@global.read_only, '0OFF') = 0) | 16 | @@in_transaction << 5 */ \
+         | @@autocommit << 1 | (LENGTH(@@completion_type) = 5) << 2",
+    );
+    if reads_transport {
+        out.push_sql(" | (@diesel_named_lock_socket IS NULL) << 3");
+    }
+}
+
 /// Appends a column with the [`SessionState`] to a query. The column comes last, so the server evaluates it after any
 /// wait for a lock.
 pub(crate) struct WithState<'a, S> {
@@ -39,15 +72,9 @@ pub(crate) struct WithState<'a, S> {
 impl<DB: NamedLockBackend, S: QueryFragment<DB>> QueryFragment<DB> for WithState<'_, S> {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         self.statement.walk_ast(out.reborrow())?;
-        // Only MySQL reads `/*!50700 */`, and only MariaDB `/*M! */`. In MariaDB 12 and later, `read_only` is one of
-        // several words instead of a number. `LOCATE` compares it with `0` and `OFF`, and is faster than `IN`.
-        // Likewise, it is faster to recognise `CHAIN` by its length than to compare it.
-        out.push_sql(
-            ", /*!50700 @@global.read_only | @@global.innodb_read_only */ \
-             /*M! (LOCATE(@@global.read_only, '0OFF') = 0) | 16 | @@in_transaction << 5 */ \
-             | @@autocommit << 1 | (LENGTH(@@completion_type) = 5) << 2",
-        );
-        out.push_sql(if self.reads_transport { " | (@diesel_named_lock_socket IS NULL) << 3 state" } else { " state" });
+        out.push_sql(", ");
+        push_state(&mut out, self.reads_transport);
+        out.push_sql(" state");
         Ok(())
     }
 }
@@ -81,14 +108,6 @@ where
     }
 
     fn read(&self, (row, bits): Self::Row) -> Self::Response {
-        let bit = |index: u8| bits >> index & 1 == 1;
-        let state = SessionState {
-            is_read_only: bit(0),
-            autocommit: bit(1),
-            chains_commits: bit(2),
-            is_transport_accepted: !bit(3),
-            in_transaction: bit(4).then_some(bit(5)),
-        };
-        (self.statement.read(row), state)
+        (self.statement.read(row), SessionState::from_bits(bits))
     }
 }

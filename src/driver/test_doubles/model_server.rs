@@ -98,8 +98,9 @@ macro_rules! scripted {
 use scripted;
 
 scripted! {
-    GetLock<'_>: (self, server, response) => get_lock(server, self.name), ACQUIRE.into(),
-        [Exchange::GetLock(self.name.to_string(), response.copied())];
+    GetLock<'_>: (self, server, response) => (get_lock(server, self.name), state(server.in_transaction)),
+        ACQUIRE.map(|response| (response, state(false))).into(),
+        [Exchange::GetLock(self.name.to_string(), response.map(|(response, _)| *response))];
     GetLockOrTryOnce<'_>: (self, server, response) => (get_lock(server, self.name), false),
         ACQUIRE.map(|response| (response, false)).into_iter().chain([(acquire::Response::Busy, true)]).collect(),
         [Exchange::GetLock(self.name.to_string(), response.map(|(response, _)| *response))];
@@ -132,16 +133,19 @@ scripted! {
 
 impl<const CHECKS_INNODB: bool> Scripted for crate::statement::session::IsReadOnly<CHECKS_INNODB> {}
 
-/// Adds the state of a writable MariaDB with default settings.
-fn with_state<S: Statement>(response: Box<dyn Any>, in_transaction: bool) -> Box<dyn Any> {
-    let state = SessionState {
+/// Returns the state of a writable MariaDB with default settings.
+fn state(in_transaction: bool) -> SessionState {
+    SessionState {
         is_read_only: false,
         autocommit: true,
         chains_commits: false,
         is_transport_accepted: true,
         in_transaction: Some(in_transaction),
-    };
-    Box::new((*response.downcast::<S::Response>().expect("a response to this statement"), state))
+    }
+}
+
+fn with_state<S: Statement>(response: Box<dyn Any>, in_transaction: bool) -> Box<dyn Any> {
+    Box::new((*response.downcast::<S::Response>().expect("a response to this statement"), state(in_transaction)))
 }
 
 impl<S: Statement> Scripted for WithState<'_, S> {
