@@ -157,6 +157,9 @@ fn a_job_that_signals_its_own_process_group_succeeds() {
         r#"trap "exit" INT TERM; trap "kill 0" EXIT; sleep 1 & true"#,
         r#"trap "trap \"\" TERM; kill 0" EXIT"#,
         r#"trap "" INT; kill -INT 0"#,
+        // A subshell repeats the signal, and is reaped while the launcher is suspended.
+        r#"trap "" TERM; read -r _ _ _ _ launcher _ </proc/$$/stat
+           kill 0; sleep 0.05; kill -STOP $launcher; (kill 0); kill -CONT $launcher"#,
     ] {
         let job = Job::new();
         let mut command = shell(&format!("setsid -w named-lock run --once-per 36500d $0 sh -c '{script}'"));

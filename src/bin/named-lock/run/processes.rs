@@ -54,8 +54,8 @@ pub fn process(pid: Pid) -> Option<Process> {
     has_own_proc().then(|| from_stat(Path::new(&format!("/proc/{pid}"))))?
 }
 
-/// Returns whether `pid` is a descendant of `ancestor`. Returns `false` once `pid` has been reaped, and on systems other
-/// than Linux.
+/// Returns whether `pid` is a descendant of `ancestor`. Returns `false` once `pid` has been reaped, and on systems
+/// other than Linux.
 pub fn descends_from(pid: Pid, ancestor: Pid) -> bool {
     iter::successors(process(pid), |child| process(child.parent?)).any(|it| it.parent == Some(ancestor))
 }

@@ -56,6 +56,9 @@ const SENDER_POLL: Duration = Duration::from_micros(200);
 /// A sender that has used this much processor time since its signal has moved on to other work.
 const SENDER_WORK: Duration = Duration::from_millis(20);
 
+/// If an unknown sender repeats a signal of the command within this time, we assume that it was one of its children.
+const ECHO_TIME: Duration = Duration::from_secs(1);
+
 /// How a signal has reached this process.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Route {
@@ -133,13 +136,20 @@ impl Signals {
             Some(sender) if Some(sender) == launcher => Route::Launcher,
             _ => Route::Direct,
         };
-        let mut queue = VecDeque::new();
+        let (mut queue, mut last_from_command) = (VecDeque::new(), None::<(i32, Instant)>);
         while !self.0.is_closed() {
             queue.extend(self.0.wait());
             while let Some(origin) = queue.pop_front() {
                 let mut is_from_command = false;
                 if let Some(pid) = sender(&origin).filter(|_| route(&origin) == Route::Direct) {
-                    is_from_command = descends_from(pid, supervisor);
+                    // A sender that has been reaped can't be identified. But a child that Bash has just forked may
+                    // react to its script's `kill 0` by running the same EXIT trap, and then ends at once.
+                    let may_be_echo = last_from_command
+                        .is_some_and(|(signal, at)| signal == origin.signal && at.elapsed() < ECHO_TIME);
+                    is_from_command = descends_from(pid, supervisor) || (may_be_echo && process(pid).is_none());
+                    if is_from_command {
+                        last_from_command = Some((origin.signal, Instant::now()));
+                    }
                     let has_finished = wait_for_sender(pid);
                     queue.extend(self.0.pending());
                     let is_repetition = |other: &Origin| (other.signal, sender(other)) == (origin.signal, Some(pid));
