@@ -5,10 +5,13 @@
 
 use std::time::SystemTime;
 
-use diesel::result::{Error, QueryResult};
+use diesel::{
+    result::{Error, QueryResult},
+    sql_types::Binary,
+};
 
 use super::{
-    row::{Row, RowSqlType, text},
+    row::{Row, RowId, RowSqlType, text},
     server_time::ServerTime,
     sql::{self, Fragment, Rows},
 };
@@ -30,6 +33,13 @@ pub(super) async fn server_time<D: Driver<C>, C>(conn: &mut C) -> QueryResult<Sy
 /// outdated.
 pub(super) async fn read<D: Driver<C>, C>(conn: &mut C, query: &Fragment<RowSqlType>) -> Result<Vec<Row>, Failed> {
     retry!(D, conn, RetryOn::UnknownError, D::rows(conn, query.clone()).await)
+}
+
+pub(super) async fn read_id<D: Driver<C>, C>(
+    conn: &mut C,
+    query: &Fragment<(Binary, Binary)>,
+) -> Result<Option<RowId>, Failed> {
+    Ok(retry!(D, conn, RetryOn::UnknownError, D::rows(conn, query.clone()).await)?.pop())
 }
 
 pub(super) async fn has_no_key<D: Driver<C>, C>(conn: &mut C, row: &Row) -> Result<bool, Failed> {

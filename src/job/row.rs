@@ -58,7 +58,7 @@ pub(super) struct Row {
 }
 
 /// The primary key of a row.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Queryable)]
 pub(super) struct RowId {
     pub(super) job: Vec<u8>,
     pub(super) key: Vec<u8>,
@@ -86,10 +86,6 @@ pub(super) struct Reader {
 }
 
 impl Row {
-    pub(super) fn id(&self) -> RowId {
-        RowId { job: self.job.clone(), key: self.key.clone() }
-    }
-
     pub(super) fn job(&self) -> String {
         text(&self.job)
     }

@@ -96,7 +96,7 @@ fn rows_read(conn: &mut MysqlConnection) -> u64 {
 }
 
 #[test]
-fn the_monitor_reads_no_key_that_succeeded_and_a_page_reads_no_other_job() {
+fn the_monitor_reads_no_key_that_succeeded_and_a_page_reads_only_its_own_rows() {
     let database = database_with_ledger();
     let (mut conn, large, small) = (database.connect(), job("large"), job("small"));
     assert_runs(&large.clone().once_for("first"), &mut conn);
@@ -114,6 +114,17 @@ fn the_monitor_reads_no_key_that_succeeded_and_a_page_reads_no_other_job() {
     let cursor = LedgerCursor::one_job(small.name().as_str());
     let by_page = count_rows(&|conn| assert_eq!(read_ledger_page(conn, &mut cursor.clone()).unwrap().len(), 2));
     assert!(by_monitor < 100 && by_page < 100, "{by_monitor} and {by_page} rows");
+
+    // More keys at the end of the job must not make its first page more expensive.
+    let cursors = [LedgerCursor::one_job(large.name().as_str()), LedgerCursor::all_jobs()];
+    let mut count_first_pages = || {
+        cursors.each_ref().map(|cursor| count_rows(&|conn| drop(read_ledger_page(conn, &mut cursor.clone()).unwrap())))
+    };
+    database.add_succeeded_keys("x");
+    let before = count_first_pages();
+    database.add_succeeded_keys("y");
+    let after = count_first_pages();
+    assert!(after[0] < before[0] + 100 && after[1] < before[1] + 100, "{before:?} and {after:?} rows");
 }
 
 #[test]

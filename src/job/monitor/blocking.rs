@@ -151,11 +151,11 @@ impl SingletonJob {
 ///
 /// Returns [`LedgerError::NoTable`], or [`LedgerError::Database`] if the server does not respond.
 pub fn read_ledger<C: AnyConnection>(conn: &mut C) -> Result<Vec<LedgerEntry>, LedgerError> {
-    ready(LedgerCursor::all_jobs().read::<Blocking, C>(conn, u64::MAX))
+    ready(LedgerCursor::all_jobs().read::<Blocking, C>(conn, None))
 }
 
-/// Returns the next entries of the ledger, and moves `cursor` past them. A page has at most 1,000 entries, so this
-/// function can read a ledger of any size in little memory. In other respects, it behaves like [`read_ledger`].
+/// Returns the next entries of the ledger, and moves `cursor` past them. A page has about 1,000 entries at most, so
+/// this function can read a ledger of any size in little memory. In other respects, it behaves like [`read_ledger`].
 ///
 /// A page may be empty, so ask the cursor whether more pages follow:
 ///
@@ -181,7 +181,7 @@ pub fn read_ledger_page<C: AnyConnection>(
     conn: &mut C,
     cursor: &mut LedgerCursor,
 ) -> Result<Vec<LedgerEntry>, LedgerError> {
-    ready(cursor.read::<Blocking, C>(conn, PAGE_ROWS))
+    ready(cursor.read::<Blocking, C>(conn, Some(PAGE_ROWS)))
 }
 
 /// Returns the current time of the server's clock, which you can compare with the times in a [`JobStatus`].

@@ -109,7 +109,7 @@ pub fn read_ledger<C: AnyConnection>(
 ) -> impl Future<Output = Result<Vec<LedgerEntry>, LedgerError>> + Send {
     async move {
         let mut conn = poison_on_drop(conn);
-        let entries = LedgerCursor::all_jobs().read::<Nonblocking, C>(&mut conn, u64::MAX).await;
+        let entries = LedgerCursor::all_jobs().read::<Nonblocking, C>(&mut conn, None).await;
         disarm_poison(conn, entries)
     }
 }
@@ -129,7 +129,7 @@ pub fn read_ledger_page<C: AnyConnection>(
 ) -> impl Future<Output = Result<Vec<LedgerEntry>, LedgerError>> + Send {
     async move {
         let mut conn = poison_on_drop(conn);
-        let result = cursor.read::<Nonblocking, C>(&mut conn, PAGE_ROWS).await;
+        let result = cursor.read::<Nonblocking, C>(&mut conn, Some(PAGE_ROWS)).await;
         disarm_poison(conn, result)
     }
 }

@@ -6,7 +6,7 @@ use crate::{
     driver::Driver,
     job::{
         LedgerEntry, LedgerError, SingletonJob, ledger,
-        row::{Row, RowId},
+        row::{Row, RowId, text},
         snapshot::Snapshot,
         sql::listing,
     },
@@ -39,22 +39,24 @@ impl LedgerCursor {
         self.is_finished
     }
 
-    /// Reads up to `limit` rows, and returns their entries. The cursor moves only if the whole page has been read, so a
-    /// call that fails can be repeated.
+    /// Reads a page of `length` rows, or all remaining rows, and returns their entries. The cursor moves only if the
+    /// whole page has been read, so a call that fails can be repeated.
     pub(super) async fn read<D: Driver<C>, C>(
         &mut self,
         conn: &mut C,
-        limit: u64,
+        length: Option<u64>,
     ) -> Result<Vec<LedgerEntry>, LedgerError> {
         if self.is_finished {
             return Ok(Vec::new());
         }
-        let query = listing::page(self.job.as_deref(), self.last_row.as_ref(), limit);
-        let rows = ledger::read::<D, C>(conn, &query).await?;
-        let last_row = rows.last().filter(|_| rows.len() as u64 == limit);
-        let (last_row, continued_job) = last_row.map(|row| (row.id(), row.job())).unzip();
-        let entries = entries::<D, C>(conn, rows, continued_job).await?;
-        (self.is_finished, self.last_row) = (last_row.is_none(), last_row);
+        let (job, after) = (self.job.as_deref(), self.last_row.as_ref());
+        let end = match length {
+            Some(length) => ledger::read_id::<D, C>(conn, &listing::page_end(job, after, length)).await?,
+            None => None,
+        };
+        let rows = ledger::read::<D, C>(conn, &listing::page(job, after, end.as_ref())).await?;
+        let entries = entries::<D, C>(conn, rows, end.as_ref().map(|end| text(&end.job))).await?;
+        (self.is_finished, self.last_row) = (end.is_none(), end);
         Ok(entries)
     }
 }
