@@ -17,6 +17,10 @@ const MAX_TABLE_WAIT: u64 = 365 * 24 * 60 * 60;
 const IS_READ_ONLY: &str =
     "CAST(@@GLOBAL.read_only AS CHAR) NOT IN ('0', 'OFF') /*!50700 OR @@GLOBAL.innodb_read_only */";
 
+/// Tells the library that the connection is the one that the user asked for. That saves the six round trips with which
+/// the library would look for a switch to a local socket, which the program makes only if its URL asks for it.
+const DECLARE_SOCKET: &str = "SELECT 1 INTO @diesel_named_lock_socket FROM DUAL LIMIT 1";
+
 pub struct Session {
     pub id: u64,
     pub wait_timeout: Duration,
@@ -25,12 +29,13 @@ pub struct Session {
     pub limits_statements: bool,
 }
 
-/// Queries the connection id and the settings of the current session.
+/// Sends [`DECLARE_SOCKET`], and queries the connection id and the settings of the current session.
 ///
 /// Only MariaDB executes the `/*M! */` comments in the query, and only MySQL executes `/*!50700 */`. On MariaDB, the
 /// query looks up `innodb_read_only` in `information_schema`, because a server without InnoDB would reject
 /// `@@innodb_read_only`.
 pub async fn session(conn: &mut AsyncMysqlConnection) -> QueryResult<Session> {
+    conn.batch_execute(DECLARE_SOCKET).await?;
     let query = format!(
         "SELECT CAST(CONNECTION_ID() AS UNSIGNED), @@SESSION.wait_timeout, {IS_READ_ONLY} /*M! OR EXISTS (SELECT 1 \
          FROM information_schema.GLOBAL_VARIABLES WHERE VARIABLE_NAME = 'INNODB_READ_ONLY' \
