@@ -52,7 +52,7 @@ fn read(response: Option<i32>, session: Option<u64>) -> Response {
 /// increase the lock's count, and one release would then not free the lock.
 ///
 /// Most sections use this statement, so it returns the [`SessionState`] in the lowest bits of the session's id. A
-/// separate column would make a section about 2% slower.
+/// separate column would make each of those sections slower.
 pub(crate) struct GetLock<'a> {
     pub(crate) name: &'a LockName,
     pub(crate) seconds: u32,
