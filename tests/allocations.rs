@@ -8,7 +8,7 @@ use diesel::{prelude::*, select};
 use diesel_named_lock::{LockName, NamedLock, NamedLockError, NamedLockExt};
 use test_server::Server;
 
-use sql::{coalesce, connection_id, get_lock, is_used_lock, release_lock};
+use sql::{coalesce, get_lock, is_used_lock, release_lock};
 use testkit::{backend::DbConnection, round_trips::warm_up};
 
 mod sql {
@@ -17,7 +17,6 @@ mod sql {
     #[declare_sql_function]
     extern "SQL" {
         fn get_lock(name: Text, seconds: Unsigned<Integer>) -> Nullable<Integer>;
-        fn connection_id() -> Unsigned<BigInt>;
         fn release_lock(name: Text) -> Nullable<Integer>;
         fn is_used_lock(name: Text) -> Nullable<Unsigned<BigInt>>;
         fn coalesce(one: Nullable<Unsigned<BigInt>>, other: Nullable<Unsigned<BigInt>>) -> Nullable<Unsigned<BigInt>>;
@@ -41,10 +40,9 @@ fn allocations(work: impl Fn(&mut DbConnection)) -> u64 {
 /// and columns match those of the real statements in number and type.
 fn allocations_of_two_statements(name: &str) -> u64 {
     let count = allocations(|conn| {
-        let acquire =
-            select((coalesce(is_used_lock(name), is_used_lock(name)), get_lock(name, 20_u32), connection_id()));
+        let acquire = select((coalesce(is_used_lock(name), is_used_lock(name)), get_lock(name, 20_u32)));
         let release = select((release_lock(name), coalesce(is_used_lock(name), 7_u64)));
-        assert!(matches!(acquire.get_result(conn), Ok((None::<u64>, Some(1_i32), 1_u64..))));
+        assert_eq!(acquire.get_result(conn), Ok((None::<u64>, Some(1_i32))));
         assert_eq!(release.get_result(conn), Ok((Some(1_i32), Some(7_u64))));
     });
     assert!(count > 0, "nothing is counted");
