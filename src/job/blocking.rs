@@ -268,7 +268,8 @@ impl SingletonJob {
     /// [`at_most_every`](Self::at_most_every). A key that has never run is not affected.
     ///
     /// This method does not acquire the lock. A run in progress continues, and the job is due when that run has ended.
-    /// With MariaDB's `innodb_snapshot_isolation`, a `run_transaction` in progress may be rolled back instead of committed.
+    /// With MariaDB's `innodb_snapshot_isolation`, a `run_transaction` in progress may be rolled back instead of
+    /// committed.
     ///
     /// The account needs the `UPDATE` privilege on the ledger. Like a run, this method commits the open transaction of
     /// a session without autocommit.

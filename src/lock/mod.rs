@@ -251,8 +251,8 @@ impl NamedLock {
     /// kills the session.
     ///
     /// This option costs one extra round trip, to check whether the session already holds the lock. If the section has
-    /// several locks, they are checked and acquired one at a time. Outside Diesel's transactions, `run_transaction` takes
-    /// another round trip to look for a transaction from raw SQL.
+    /// several locks, they are checked and acquired one at a time. Outside Diesel's transactions, `run_transaction`
+    /// takes another round trip to look for a transaction from raw SQL.
     ///
     /// ```no_run
     /// # use diesel::MysqlConnection;

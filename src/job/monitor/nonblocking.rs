@@ -53,8 +53,8 @@ impl SingletonJob {
         }
     }
 
-    /// Returns the entries of the job's keys whose last run has failed, is abandoned or is in progress. See the blocking
-    /// [`SingletonJob::unsuccessful_keys`](crate::job::SingletonJob::unsuccessful_keys) for details.
+    /// Returns the entries of the job's keys whose last run has failed, is abandoned or is in progress. See the
+    /// blocking [`SingletonJob::unsuccessful_keys`](crate::job::SingletonJob::unsuccessful_keys) for details.
     ///
     /// If the future is dropped before it completes, the connection is closed.
     ///

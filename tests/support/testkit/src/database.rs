@@ -70,8 +70,8 @@ impl Database {
         Pool::builder().max_size(1).build(ConnectionManager::new(&self.url)).expect("a pool")
     }
 
-    /// Adds the keys `0000` to `2499`, each after `prefix`, to each job in the ledger. Their runs are copies of the job's
-    /// last run, which must have succeeded.
+    /// Adds the keys `0000` to `2499`, each after `prefix`, to each job in the ledger. Their runs are copies of the
+    /// job's last run, which must have succeeded.
     pub fn add_succeeded_keys(&self, prefix: &str) {
         let numbers = (0..50).map(|number| format!("SELECT {number} AS n")).collect::<Vec<_>>().join(" UNION ");
         let columns = "runs, started_at, counts_from, ended_at, host, process_id, connection_id";
