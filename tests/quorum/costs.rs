@@ -8,7 +8,7 @@ use diesel_named_lock::{
     quorum::{Quorum, QuorumError},
 };
 use testkit::{
-    common::{AMPLE_TIME, Manager, PATIENCE, unique_name, wait_until},
+    common::{AMPLE_TIME, Manager, PATIENCE, unique_name, wait_for_some, wait_until},
     round_trips::{session_status, statement_counts, warm_up},
 };
 
@@ -16,6 +16,9 @@ use crate::fixture::*;
 
 /// If acquiring the lock takes this long, the quorum reads the home's settings again, which adds a round trip.
 const SERVER_INFO_TTL: Duration = Duration::from_millis(10);
+
+/// If acquiring the lock takes this long, the quorum treats that as a long wait, which needs further statements.
+const LONG_WAIT: Duration = Duration::from_secs(1);
 
 /// The first round trip is the pool's connection test. The other five read the server's identity, set the idle limit,
 /// acquire the lock, release the lock, and restore the timeouts.
@@ -63,10 +66,13 @@ fn assert_round_trips(expected: i64, builder: impl Fn() -> Builder<Manager>, res
         pools.each_ref().map(|pool| statement_counts(&mut pool.get().unwrap()))
     };
     warm_up(section);
-    let ([first, second], start) = ([read_counts(), read_counts()], Instant::now());
-    section();
-    let was_slow = start.elapsed() >= SERVER_INFO_TTL;
-    let third = read_counts();
+    let ([first, second, third], took) = wait_for_some("a section that does not stall", || {
+        let ([first, second], start) = ([read_counts(), read_counts()], Instant::now());
+        section();
+        let took = start.elapsed();
+        (took < LONG_WAIT).then(|| ([first, second, read_counts()], took))
+    });
+    let was_slow = took >= SERVER_INFO_TTL;
     for node in 0..NAMES.len() {
         // Reading the counters also increases them. Subtract that overhead, which is `second - first`.
         let added = |which: fn(&(i64, i64)) -> i64| {
