@@ -10,9 +10,9 @@ use diesel_named_lock::{
     },
 };
 
-use crate::{failure::Failure, output::escape_control_chars};
+use crate::failure::Failure;
 
-/// Returns an escaped message which says that the lock `name` is free.
+/// Returns a message which says that the lock `name` is free.
 ///
 /// Permits, shared locks and jobs with `per_database` use derived names on the server, such as `mail:permit#2`, so
 /// they can be held while `name` itself is free. The message also lists their holders.
@@ -35,11 +35,11 @@ pub async fn describe_free_lock(conn: &mut AsyncMysqlConnection, name: &LockName
     }
     let job_lock = match SingletonJob::new(name)?.per_database().lock_name_on(conn).await {
         // Here, this error means that no database is selected. The ledger is not read.
-        Err(JobError::NoLedger { .. }) => return Ok(escape_control_chars(&text)),
+        Err(JobError::NoLedger { .. }) => return Ok(text),
         job_lock => job_lock.map_err(Failure::unavailable)?,
     };
     if let Some(holder) = operator::holder(conn, &job_lock).await.map_err(Failure::unavailable)? {
         text += &format!("; the job's lock in this database, `{job_lock}`, is held by {holder}");
     }
-    Ok(escape_control_chars(&text))
+    Ok(text)
 }
