@@ -37,8 +37,10 @@ impl Pooling {
 }
 
 /// Returns whether a blocking connection is an `AsyncConnectionWrapper`, or contains one.
+///
+/// Each section calls this function, and splitting the name as [`crates`] does would be much slower than a search.
 pub(super) fn wraps_async<C: AnyConnection>() -> bool {
-    crates::<C::Row<'_, '_>>().any(|name| name == "diesel_async")
+    type_name::<C::Row<'_, '_>>().contains("diesel_async::")
 }
 
 /// Returns the names of the crates that define `T` and its type parameters.
