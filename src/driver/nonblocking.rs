@@ -252,8 +252,11 @@ fn read<'a, S: Statement, DB: NamedLockBackend>(row: &impl Row<'a, DB>) -> Query
 /// Awaits the response to a statement for at most `wait + limit`, where `wait` is how long the statement may wait for a
 /// lock.
 ///
-/// The time is split into two consecutive timeouts. If the process is suspended until the first timeout has expired, a
-/// response may arrive during the suspension. The second timeout gives the process time to read that response.
+/// The time is split into consecutive timeouts. The first one leaves out `wait`, so that it is equally long for an
+/// acquire and a release. tokio makes a system call if a new timer expires before the previous one would have.
+///
+/// If the process is suspended until the other timeouts have expired, a response may arrive during the suspension. The
+/// last timeout gives the process time to read that response.
 async fn await_response<T>(
     wait: Duration,
     limit: Duration,
@@ -261,7 +264,7 @@ async fn await_response<T>(
 ) -> QueryResult<T> {
     const GRACE: Duration = Duration::from_secs(1);
     let mut response = pin!(response);
-    for part in [wait + limit - GRACE, GRACE] {
+    for part in [limit - GRACE, wait, GRACE] {
         if let Ok(response) = timeout(part, &mut response).await {
             return response;
         }
