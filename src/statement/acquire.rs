@@ -106,9 +106,9 @@ impl<DB: NamedLockBackend> QueryFragment<DB> for GetLock<'_> {
         out.push_sql(", ");
         DB::bind::<Unsigned<Integer>, _>(&mut out, &self.seconds)?;
         // This is the column of `push_session`, with 0 in place of NULL, shifted by `SessionState::BITS`.
-        out.push_sql(")) result, IF(IS_USED_LOCK(");
+        out.push_sql(")) result, (IS_USED_LOCK(");
         push_name(&mut out, self.name)?;
-        out.push_sql(") = CONNECTION_ID(), CONNECTION_ID(), 0) << 6 | ");
+        out.push_sql(") <=> CONNECTION_ID()) * CONNECTION_ID() << 10 | ");
         push_state(&mut out, self.reads_transport);
         out.push_sql(" id");
         Ok(())

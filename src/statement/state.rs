@@ -29,17 +29,18 @@ pub(crate) struct SessionState {
 
 impl SessionState {
     /// How many of the lowest bits the expression of [`push_state`] uses.
-    pub(super) const BITS: u32 = 6;
+    pub(super) const BITS: u32 = 10;
 
     /// Decodes the value of [`push_state`]'s expression. Ignores any higher bits.
     pub(super) fn from_bits(bits: u64) -> Self {
         let bit = |index: u8| bits >> index & 1 == 1;
+        let is_mariadb = bit(4);
         Self {
-            is_read_only: bit(0),
-            autocommit: bit(1),
-            chains_commits: bit(2),
+            is_read_only: if is_mariadb { bits & 0b11 == 0 } else { bit(0) },
+            autocommit: bit(2),
+            chains_commits: bits >> 6 & 0b1111 == "CHAIN".len() as u64,
             is_transport_accepted: !bit(3),
-            in_transaction: bit(4).then_some(bit(5)),
+            in_transaction: is_mariadb.then_some(bit(5)),
         }
     }
 }
@@ -48,12 +49,12 @@ impl SessionState {
 /// `reads_transport`.
 pub(super) fn push_state<DB: NamedLockBackend>(out: &mut AstPass<'_, '_, DB>, reads_transport: bool) {
     // Only MySQL reads `/*!50700 */`, and only MariaDB `/*M! */`. In MariaDB 12 and later, `read_only` is one of
-    // several words instead of a number. `LOCATE` compares it with `0` and `OFF`, and is faster than `IN`.
-    // Likewise, it is faster to recognise `CHAIN` by its length than to compare it.
+    // several words instead of a number. `LOCATE` returns 1 for `0`, 2 for `OFF`, and 0 for any other value.
+    // Each operator costs the server time in every section, so the comparisons are left to `from_bits`.
     out.push_sql(
         "/*!50700 @@global.read_only | @@global.innodb_read_only */ \
-         /*M! (LOCATE(@@global.read_only, '0OFF') = 0) | 16 | @@in_transaction << 5 */ \
-         | @@autocommit << 1 | (LENGTH(@@completion_type) = 5) << 2",
+         /*M! LOCATE(@@global.read_only, '0OFF') | 16 | @@in_transaction << 5 */ \
+         | @@autocommit << 2 | LENGTH(@@completion_type) << 6",
     );
     if reads_transport {
         out.push_sql(" | (@diesel_named_lock_socket IS NULL) << 3");
