@@ -13,7 +13,6 @@ def facts():
     lock = Path("benches/peers/Cargo.lock").read_text()
     crates = {name: crate(lock, name) for name in ("diesel", "diesel-async", "distributed-lock-mysql", "sqlx", "tokio")}
     return {
-        "command": "`benches/run`",
         "date": datetime.date.today().isoformat(),
         "commit": output("git", "rev-parse", "--short", "HEAD"),
         "machine": f"{processor()}, {output('nproc')} CPUs, {memory()}",

@@ -17,24 +17,49 @@ MAX_OTHERS = 0.1
 
 HEAD = """# Benchmarks
 
-This page shows what a lock costs with this crate, compared with other libraries and with hand-written SQL. The command
-`benches/run` measures everything and writes this page, and `benches/run CASE` prints the tables of one case.
-
-Except for counts, each value is the median of several rounds. The column *ratio* compares a row with the first row of
-its table, round by round. The [method](#method) describes the setup, and explains the percentages in parentheses.
-
-The results below come from this run:"""
+This page shows what a lock costs with this crate, compared with other libraries and with hand-written SQL. Except for
+counts, each value is the median of several rounds. The column *ratio* compares a row with the first row of its table,
+round by round. The [method](#method) describes the setup, and explains the percentages in parentheses."""
 
 REQUEST = """\
-In the first tables, a *request* is the work that an async service does for one caller: it checks out a connection from
-bb8, acquires the lock, runs one query and releases the lock. Each round trip to the server takes 1 ms. In the tables
-for 8 tasks, each value is the elapsed time divided by the number of requests.
+A *request* is the work that an async service does for one caller: it checks out a connection from bb8, acquires the
+lock, runs one query and releases the lock. Each round trip to the server takes 1 ms. distributed-lock-mysql holds its
+lock on a connection from its own pool, so it needs a second checkout for the query. In the tables for 8 tasks, each
+value is the elapsed time divided by the number of requests."""
 
-distributed-lock-mysql holds its lock on a connection from its own pool, so it needs a second checkout for the query.
-For the cost of a lock without a network, see the tables of *uncontended* sections."""
+MIGRATIONS = """\
+Each migration updates one row, through the Unix socket. The server flushes each commit to the disk."""
+
+MONITORING = """\
+These are the times of `SingletonJob::alarms`, for a job with one key that was given up. The index is the ledger's
+`unsuccessful_runs`."""
+
+PERMITS = """\
+`Permits` is compared with two semaphores that are built on a table. One reads a counter with `FOR UPDATE`, and the
+other locks one row per permit with `SKIP LOCKED`. Both poll every 2 ms."""
 
 CHARTED = "Uncontended section, blocking"
 CHART = "![Time of an uncontended blocking section](benchmark.svg)"
+
+# The tables on the page, each with the text that precedes it. These are the tables that help a user to choose a library
+# or an option. Their cases must be listed in `page_cases` in benches/run.
+PAGE = {
+    CHARTED: CHART,
+    "Uncontended section, async": "",
+    "A request: one task, default pools": REQUEST,
+    "A request: 8 tasks on one lock, default pools": "",
+    "A request: one task, no checkout tests": "",
+    "A request: 8 tasks on one lock, no checkout tests": "",
+    "Round trips, blocking": "",
+    "Round trips, async": "",
+    "Locked transaction: 4 clients, one `UPDATE`, 1 ms a round trip": "",
+    "16 threads, one lock, one `SELECT`": "",
+    "The same, 1 ms a round trip": "",
+    "Quorum, 1 ms a round trip": "",
+    "100 sessions, 3 permits, 5 ms of work": PERMITS,
+    "500 migrations": MIGRATIONS,
+    "Monitoring a job with many keys": MONITORING,
+}
 
 METHOD = f"""## Method
 
@@ -45,20 +70,14 @@ METHOD = f"""## Method
   than {MAX_OTHERS} CPUs during the measurement.
 * **Uncontended sections** run on warm connections through the Unix socket, with the client and the server pinned to one
   CPU. Each round measures the rows in a random order. The quorum and the contended cases are not pinned.
-* **Rows marked as bare** send only `GET_LOCK` and `RELEASE_LOCK`, as prepared statements. This crate also checks
-  whether the session already holds the lock, and whether the release runs in the same session as the acquire.
+* **Rows marked as bare** send only `GET_LOCK` and `RELEASE_LOCK`, as prepared statements. This crate's statements also
+  check the session's locks and its state, such as an open transaction or a read-only server.
 * **The other libraries** run without TLS. They reuse their lock object and their connection, except for PyMySQLLock,
   which opens a new connection for every acquire.
-* **Network latency** is simulated by a proxy that delays each message.
-* **CPU time per call** is that of the client and the server together, unless the row says otherwise. In the rows with
-  locks held, other sessions hold those locks, 50 per session.
-* **Migrations** each update one row, through the Unix socket and on a new connection. The server flushes each commit to
-  the disk. The first table includes the work that a call does only once, such as restoring the session's settings.
-* **Monitoring and listing** call `SingletonJob::alarms` and `read_ledger_page`, as `named-lock jobs NAME` does.
-  The job has one key that was given up. The index is the ledger's `unsuccessful_runs`.
-* **Instructions** are counted by callgrind, and round trips are counted by the server.
-* **`Permits`** is compared with two semaphores that are built on a table. One reads a counter with `FOR UPDATE`, and
-  the other locks one row per permit with `SKIP LOCKED`. Both poll every 2 ms."""
+* **Network latency** is simulated by a proxy that delays each message. Round trips are counted by the server.
+
+`benches/run` measures these tables and writes this page. `benches/run --help` lists further cases, such as fairness and
+thousands of locks. The tables come from this run:"""
 
 
 def main():
@@ -67,23 +86,26 @@ def main():
         case = json.loads(line)
         for figure in case["figures"]:
             tables[figure["table"]].append(figure | {"others": case["others"]})
-    sections = [f"## {title}\n\n{table(figures)}" for title, figures in tables.items()]
     if sys.argv[1:] == ["--page"]:
-        sections.insert(list(tables).index(CHARTED) + 1, CHART)
-        write_page(sections, charted=tables[CHARTED])
+        write_page(tables)
     else:
-        print(*sections, sep="\n\n", end="\n\n")
+        print(*(section(title, figures) for title, figures in tables.items()), sep="\n\n", end="\n\n")
         for figures in tables.values():
             print_parts(figures)
 
 
-def write_page(sections, charted):
+def section(title, figures, introduction=""):
+    return "\n\n".join(filter(None, [f"## {title}", introduction, table(figures)]))
+
+
+def write_page(tables):
     # Import the chart module only here, so that printing a case doesn't need matplotlib.
     from chart import draw
 
+    sections = [section(title, tables[title], introduction) for title, introduction in PAGE.items()]
     machine = "\n".join(f"* {name}: {fact}" for name, fact in facts().items())
-    Path("docs/benchmarks.md").write_text("\n\n".join([HEAD, machine, REQUEST, *sections, METHOD]) + "\n")
-    draw(charted, "docs/benchmark.svg")
+    Path("docs/benchmarks.md").write_text("\n\n".join([HEAD, *sections, METHOD, machine]) + "\n")
+    draw(tables[CHARTED], "docs/benchmark.svg")
 
 
 def print_parts(figures):
