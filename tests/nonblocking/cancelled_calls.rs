@@ -9,7 +9,7 @@ use diesel_async::{RunQueryDsl, SimpleAsyncConnection, pooled_connection::bb8};
 use diesel_named_lock::nonblocking::{NamedLock, NamedLockExt};
 use testkit::{
     backend::AsyncDbConnection,
-    common::{server, unique_name},
+    common::{assert_free_soon, server, unique_name},
     nonblocking::{
         Manager,
         polling::{async_driver_url, connect_for_polling, connect_to, poll_at_most},
@@ -114,4 +114,13 @@ async fn statements_fail_after_a_call_has_reached_its_time_limit() {
     proxy.resume();
     query(&mut conn).await.expect_err("the first statement");
     assert_statements_fail(&mut conn).await;
+}
+
+/// No statement is prepared yet, so the crate can't close the socket, and has the session kill itself instead.
+#[tokio::test]
+async fn the_session_ends_after_the_first_call_on_a_new_connection_was_cancelled() {
+    let (mut conn, name) = (connect_for_polling(server().tcp_url()).await, unique_name("cancelled"));
+    conn.batch_execute(&format!("DO GET_LOCK('{name}', 0)")).await.unwrap();
+    assert!(poll_at_most(1, conn.still_holds(&name)).await.is_none());
+    assert_free_soon(&name);
 }
