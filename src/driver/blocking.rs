@@ -17,7 +17,9 @@ use diesel::{
 };
 
 use super::{
-    Driver, cache,
+    Driver,
+    abort_counts::AbortCounts,
+    cache,
     connection::AnyConnection,
     history::History,
     hook::{self, Hook},
@@ -157,9 +159,13 @@ impl<C: AnyConnection> Driver<C> for Blocking {
         status::change_depth(conn, TransactionDepthChange::IncreaseDepth)
     }
 
+    fn aborts(conn: &mut C) -> AbortCounts {
+        status::aborts(conn)
+    }
+
     fn abort_count(conn: &mut C) -> u64 {
-        let deadlocks = status::deadlocks(conn);
-        deadlocks.certain + deadlocks.possible + u64::from(status::requires_rollback(conn))
+        let aborts = status::aborts(conn);
+        aborts.certain + aborts.possible + u64::from(status::requires_rollback(conn))
     }
 
     fn mark_broken(conn: &mut C) {

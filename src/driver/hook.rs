@@ -9,31 +9,21 @@ use std::{any::Any, mem};
 use diesel::connection::{DynInstrumentation, Instrumentation, InstrumentationEvent};
 
 use super::{
-    abort::is_serialization_failure,
+    abort_counts::AbortCounts,
     connection::AnyConnection,
     history::{History, may_begin_transaction},
-    retry::has_state,
 };
 
 #[derive(Default)]
 pub(super) struct Hook {
     has_failed: bool,
     has_cached: bool,
-    deadlocks: Deadlocks,
+    aborts: AbortCounts,
     /// Whether the next statement comes from this crate or from Diesel's transaction manager.
     is_next_known: bool,
     /// Whether [`Driver::prepare_for_set`](super::Driver::prepare_for_set) has done its work.
     pub(super) is_ready_for_set: bool,
     pub(super) history: History,
-}
-
-/// How many statements have failed with a deadlock.
-#[derive(Default, Clone, Copy)]
-pub(crate) struct Deadlocks {
-    pub(crate) certain: u64,
-    /// The errors with a deadlock's SQLSTATE, which `SIGNAL` can also raise. For a batch, a blocking connection reports
-    /// nothing more precise.
-    pub(crate) possible: u64,
 }
 
 impl Instrumentation for Hook {
@@ -50,8 +40,7 @@ impl Instrumentation for Hook {
             | InstrumentationEvent::RollbackTransaction { .. } => self.is_next_known = true,
             InstrumentationEvent::FinishQuery { error: Some(error), .. } => {
                 self.has_failed = true;
-                self.deadlocks.certain += u64::from(is_serialization_failure(error));
-                self.deadlocks.possible += u64::from(has_state(error, "40001"));
+                self.aborts.record(error);
             }
             InstrumentationEvent::CacheQuery { .. } => self.has_cached = true,
             _ => {}
@@ -70,8 +59,8 @@ pub(super) fn history(hook: &mut dyn Instrumentation) -> Option<&mut History> {
 }
 
 /// Returns `None` if our hook is not installed.
-pub(super) fn deadlocks(hook: &dyn Instrumentation) -> Option<Deadlocks> {
-    hook.downcast_ref::<Hook>().map(|hook| hook.deadlocks)
+pub(super) fn aborts(hook: &dyn Instrumentation) -> Option<AbortCounts> {
+    hook.downcast_ref::<Hook>().map(|hook| hook.aborts)
 }
 
 /// Announces one of this crate's statements, which leave no transaction open, so that the hook does not inspect it.

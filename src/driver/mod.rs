@@ -17,7 +17,7 @@
 //! error that a retry must not hide, and `kill` to end their own session. `connection` defines the public connection
 //! traits, and `access` lets a section reach a connection that is borrowed, owned or wrapped.
 //! `transaction` and `prepared_transaction` send transaction statements without Diesel's transaction manager. The
-//! `hook` also keeps the session's `history`.
+//! `hook` also keeps the session's `history` and its `abort_counts`.
 //!
 //! # Terms
 //!
@@ -28,6 +28,7 @@
 //!   statement may panic.
 
 pub(crate) mod abort;
+pub(crate) mod abort_counts;
 pub(crate) mod access;
 pub(crate) mod blocking;
 pub(crate) mod cache;
@@ -57,6 +58,7 @@ use std::time::Duration;
 use diesel::{expression::QueryMetadata, mysql::Mysql, query_builder::Query, result::QueryResult};
 
 use self::{
+    abort_counts::AbortCounts,
     history::History,
     retry::{Failed, error_number},
 };
@@ -183,6 +185,11 @@ pub(crate) trait Driver<C> {
     /// Makes Diesel believe that a transaction has begun.
     fn set_in_transaction(_conn: &mut C) -> QueryResult<()> {
         Ok(())
+    }
+
+    /// Returns the connection's counts of the errors that may abort the open transaction.
+    fn aborts(_conn: &mut C) -> AbortCounts {
+        AbortCounts::default()
     }
 
     /// Returns a number that grows whenever an error may have rolled back the open transaction, or has left a

@@ -22,6 +22,7 @@ use tokio::time::{sleep, timeout};
 use super::{
     Driver,
     abort::is_abort,
+    abort_counts::AbortCounts,
     close::Handle,
     connection::nonblocking::AnyConnection,
     history::History,
@@ -177,8 +178,12 @@ impl<C: AnyConnection, H: Handle<Conn = C>> Driver<H> for Nonblocking {
         status::set_in_transaction(handle.conn())
     }
 
+    fn aborts(handle: &mut H) -> AbortCounts {
+        status::aborts(handle.conn())
+    }
+
     fn abort_count(handle: &mut H) -> u64 {
-        status::deadlocks(handle.conn()) + u64::from(status::requires_rollback(handle.conn()))
+        status::aborts(handle.conn()).certain + u64::from(status::requires_rollback(handle.conn()))
     }
 
     fn mark_broken(handle: &mut H) {

@@ -228,14 +228,15 @@ pub enum NamedLockError {
     },
 
     /// The closure of a locked transaction returned `Ok`, although it had received an error after which the transaction
-    /// can't be committed, such as a deadlock on rows.
+    /// can't be committed, such as a deadlock on rows, MariaDB's error 1020, or a lock wait timeout under
+    /// `innodb_rollback_on_timeout`.
     ///
-    /// The writes before that error were rolled back. After a deadlock, the closure's **later writes have been
-    /// committed one by one**, unless autocommit is off, so a retry could repeat them.
+    /// The writes before that error were rolled back. If the server has ended the transaction, the closure's **later
+    /// writes have been committed one by one**, unless autocommit is off, so a retry could repeat them.
     #[error(
-        "transaction on named lock `{name}` has failed, because its closure ignored a deadlock or a failed rollback: \
-         earlier writes were rolled back, but later writes may be stored; check the data before you retry, and make the \
-         closure return that error",
+        "transaction on named lock `{name}` has failed, because its closure ignored a deadlock, another error that \
+         ends a transaction, or a failed rollback: earlier writes were rolled back, but later writes may be stored; \
+         check the data before you retry, and make the closure return that error",
         name = .name.escaped()
     )]
     #[non_exhaustive]

@@ -32,13 +32,15 @@
 //! transaction. `refusal` checks the session's state, with the help of `raw_transaction` and `transport`.
 //! `shared_transaction` begins and ends the transaction of a job.
 //!
-//! The helpers in `queries`, `kill`, `idle_limit` and `clean` need no tracker, and other modules use them as well.
+//! The helpers in `queries`, `kill`, `idle_limit`, `ignored_errors` and `clean` need no tracker, and other modules use
+//! them as well.
 
 mod abort;
 pub(crate) mod acquire;
 pub(crate) mod after_panic;
 pub(crate) mod clean;
 pub(crate) mod idle_limit;
+pub(crate) mod ignored_errors;
 pub(crate) mod kill;
 pub(crate) mod log_line;
 pub(crate) mod outcome;

@@ -74,14 +74,6 @@ pub(super) async fn is_open_by_mistake<D: Driver<C>, C>(conn: &mut C) -> QueryRe
     Ok(is_checked::<D, C>(conn, state) && is_open::<D, C>(conn, state).await?)
 }
 
-/// Returns whether a transaction that `BEGIN` has opened is known to be still open. Without autocommit, an open
-/// transaction may be a later one.
-#[cfg(feature = "blocking")]
-pub(crate) async fn is_explicit_one_open<D: Driver<C>, C>(conn: &mut C) -> bool {
-    let Ok(state) = read_state::<D, C>(conn).await else { return false };
-    state.autocommit && is_in_transaction::<D, C>(conn, state.in_transaction).await == Ok(true)
-}
-
 /// Prepares for statements that must run outside a transaction, such as those of jobs and fences. Returns `false` if a
 /// raw transaction is open. In a session that is not checked, this commits any open transaction instead.
 pub(crate) async fn commit_unless_raw<D: Driver<C>, C>(conn: &mut C, state: SessionState) -> Result<bool, Failed> {

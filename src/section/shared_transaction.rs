@@ -40,7 +40,8 @@ impl LockTracker {
     pub(crate) fn check_transaction<D: Driver<C>, C>(&self, conn: &mut C) -> QueryResult<()> {
         D::depth(conn)?;
         if self.transaction.is_some_and(|transaction| D::abort_count(conn) > transaction.earlier_aborts) {
-            let message = "the closure ignored a deadlock or a failed rollback, so all its writes were rolled back";
+            let message = "the closure ignored a deadlock, another error that ends a transaction, or a failed \
+                           rollback, so all its writes were rolled back";
             return Err(Error::DatabaseError(DatabaseErrorKind::SerializationFailure, Box::new(message.to_owned())));
         }
         Ok(())

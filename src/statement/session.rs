@@ -275,6 +275,31 @@ impl Statement for ReadAutocommit {
     }
 }
 
+/// Queries whether a timeout of a wait for a row rolls back the whole transaction, and not only its statement.
+pub(crate) struct RollsBackOnTimeout;
+
+impl<DB: NamedLockBackend> QueryFragment<DB> for RollsBackOnTimeout {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
+        out.push_sql("@@global.innodb_rollback_on_timeout");
+        Ok(())
+    }
+}
+
+impl Query for RollsBackOnTimeout {
+    type SqlType = BigInt;
+}
+
+cached!(RollsBackOnTimeout => RollsBackOnTimeout);
+
+impl Statement for RollsBackOnTimeout {
+    type Row = i64;
+    type Response = bool;
+
+    fn read(&self, rolls_back: i64) -> bool {
+        rolls_back != 0
+    }
+}
+
 /// Whether autocommit is on in a session, and in the server's default for new sessions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Autocommit {

@@ -1,8 +1,14 @@
 //! Tests a locked transaction whose closure ignores an error.
 
+use std::cell::RefCell;
+
 use diesel::{connection::SimpleConnection, prelude::*, sql_query};
 use diesel_named_lock::{NamedLock, NamedLockError, pool::NamedLockPool};
-use testkit::{backend::DbConnection, common::*, deadlock::Deadlock, hooks::before_each_statement};
+use test_server::Server;
+use testkit::{
+    backend::DbConnection, clusters::connect_to, common::*, conflicts::*, deadlock::Deadlock,
+    hooks::before_each_statement,
+};
 
 type Work<'a> = &'a dyn Fn(&mut DbConnection) -> QueryResult<()>;
 type Method = fn(&NamedLock, Work) -> Result<(), NamedLockError>;
@@ -82,4 +88,56 @@ fn a_retry_on_the_same_connection_commits_after_a_deadlock() {
     lost.unwrap_err();
     lock.run_transaction(&mut conn, |conn| conn.batch_execute(&deadlock.first_write())).unwrap();
     assert!(deadlock.is_first_write_stored());
+}
+
+#[test]
+fn a_transaction_fails_if_its_closure_ignores_an_outdated_snapshot() {
+    if !has_snapshot_isolation() {
+        return;
+    }
+    for (method, is_batch) in METHODS.into_iter().flat_map(|method| [(method, false), (method, true)]) {
+        let conflict = RefCell::new(Conflict::on(server()));
+        let result = method(&NamedLock::new(unique_name("ignored")).unwrap(), &|conn| {
+            let mut conflict = conflict.borrow_mut();
+            conn.batch_execute(&format!("{SNAPSHOT_ISOLATION}; {}", conflict.first_write()))?;
+            conflict.outdate_snapshot();
+            let sql = conflict.losing_write();
+            if is_batch { conn.batch_execute(&sql) } else { sql_query(sql).execute(conn).map(drop) }.unwrap_err();
+            Ok(())
+        });
+        assert!(!conflict.borrow_mut().is_first_write_stored());
+        assert!(matches!(result, Err(NamedLockError::TransactionAborted { .. })), "{result:?}");
+    }
+}
+
+/// Runs a transaction that ignores a timeout on a row, and then sends `last`. Returns the transaction's result, and
+/// whether its first write is stored.
+fn ignore_timeout(server: &Server, last: &str) -> (Result<(), NamedLockError>, bool) {
+    let mut conflict = Conflict::on(server);
+    let result = NamedLock::new(unique_name("ignored")).unwrap().run_transaction(&mut connect_to(server), |conn| {
+        conn.batch_execute(&format!("{SHORTEST_LOCK_WAIT}; {}", conflict.first_write()))?;
+        conflict.lock_second_row();
+        sql_query(conflict.losing_write()).execute(conn).unwrap_err();
+        Ok(conn.batch_execute(last)?)
+    });
+    (result, conflict.is_first_write_stored())
+}
+
+/// After DDL, no transaction is open, although nothing was rolled back.
+#[test]
+fn by_default_a_transaction_commits_if_its_closure_ignores_a_timeout() {
+    for last in ["DO 0", "DROP TABLE IF EXISTS no_such_table"] {
+        let outcome = ignore_timeout(server(), last);
+        assert!(matches!(outcome, (Ok(()), true)), "{last}: {outcome:?}");
+    }
+}
+
+mod special_servers {
+    use super::*;
+
+    #[test]
+    fn a_transaction_fails_if_its_closure_ignores_a_timeout_that_rolls_it_back() {
+        let outcome = ignore_timeout(&server_that_rolls_back_on_timeout(), "DO 0");
+        assert!(matches!(outcome, (Err(NamedLockError::TransactionAborted { .. }), false)), "{outcome:?}");
+    }
 }

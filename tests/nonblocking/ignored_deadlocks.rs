@@ -1,4 +1,4 @@
-//! Tests a locked transaction whose closure ignores a deadlock.
+//! Tests a locked transaction whose closure ignores an error.
 
 use diesel::sql_query;
 use diesel_async::{RunQueryDsl, SimpleAsyncConnection};
@@ -6,7 +6,14 @@ use diesel_named_lock::{
     NamedLockError,
     nonblocking::{NamedLock, pool::NamedLockPool},
 };
-use testkit::{backend::AsyncDbConnection, common::unique_name, deadlock::Deadlock, nonblocking::*};
+use test_server::Server;
+use testkit::{
+    backend::AsyncDbConnection,
+    common::{server, unique_name},
+    conflicts::*,
+    deadlock::Deadlock,
+    nonblocking::{polling::connect_to, *},
+};
 
 async fn ignore_deadlock(conn: &mut AsyncDbConnection) -> Result<(), NamedLockError> {
     let deadlock = Deadlock::new();
@@ -38,5 +45,47 @@ async fn a_transaction_fails_if_its_closure_ignores_a_deadlock() {
     results.push(lock.run_transaction(&mut connect().await, in_batch).await);
     for result in results {
         assert!(matches!(result, Err(NamedLockError::TransactionAborted { .. })), "{result:?}");
+    }
+}
+
+/// Returns the result of a transaction that ignores a conflict, and whether its first write is stored.
+async fn ignore_conflict(
+    server: &Server,
+    setting: &str,
+    provoke: fn(&mut Conflict),
+) -> (Result<(), NamedLockError>, bool) {
+    let (mut conflict, mut conn) = (Conflict::on(server), connect_to(server.tcp_url()).await);
+    let work = async |conn: &mut AsyncDbConnection| {
+        conn.batch_execute(&format!("{setting}; {}", conflict.first_write())).await?;
+        provoke(&mut conflict);
+        sql_query(conflict.losing_write()).execute(conn).await.unwrap_err();
+        Ok(())
+    };
+    let result = NamedLock::new(unique_name("ignored")).unwrap().run_transaction(&mut conn, work).await;
+    (result, conflict.is_first_write_stored())
+}
+
+#[tokio::test]
+async fn a_transaction_fails_if_its_closure_ignores_an_outdated_snapshot() {
+    if has_snapshot_isolation() {
+        let outcome = ignore_conflict(server(), SNAPSHOT_ISOLATION, Conflict::outdate_snapshot).await;
+        assert!(matches!(outcome, (Err(NamedLockError::TransactionAborted { .. }), false)), "{outcome:?}");
+    }
+}
+
+#[tokio::test]
+async fn by_default_a_transaction_commits_if_its_closure_ignores_a_timeout() {
+    let outcome = ignore_conflict(server(), SHORTEST_LOCK_WAIT, Conflict::lock_second_row).await;
+    assert!(matches!(outcome, (Ok(()), true)), "{outcome:?}");
+}
+
+mod special_servers {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_transaction_fails_if_its_closure_ignores_a_timeout_that_rolls_it_back() {
+        let server = server_that_rolls_back_on_timeout();
+        let outcome = ignore_conflict(&server, SHORTEST_LOCK_WAIT, Conflict::lock_second_row).await;
+        assert!(matches!(outcome, (Err(NamedLockError::TransactionAborted { .. }), false)), "{outcome:?}");
     }
 }

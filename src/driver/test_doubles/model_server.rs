@@ -167,6 +167,8 @@ impl Scripted for crate::statement::transport::UsesTcp {}
 
 impl Scripted for crate::statement::session::ReadAutocommit {}
 
+impl Scripted for crate::statement::session::RollsBackOnTimeout {}
+
 impl Scripted for crate::statement::session::LastErrorNumber {}
 
 impl Scripted for crate::statement::holder::HeldOn<'_> {}

@@ -181,7 +181,7 @@ impl NamedLock {
     /// # Errors
     ///
     /// Returns the same errors as [`run`](Self::run), and also Diesel's errors from `BEGIN` and `COMMIT`. If `work`
-    /// ignores a deadlock, the error is a Diesel error that wraps
+    /// ignores an error that ends the transaction, such as a deadlock, the error is a Diesel error that wraps
     /// [`TransactionAborted`](NamedLockError::TransactionAborted).
     ///
     /// If this method returns [`Lost`](NamedLockError::Lost), **the transaction has already been committed**, so a

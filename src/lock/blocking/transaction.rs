@@ -6,14 +6,13 @@ use crate::{
     driver::{
         blocking::{Blocking, ready},
         connection::AnyConnection,
-        hook::Deadlocks,
         prepared_transaction, status,
     },
     error::NamedLockError,
     name::LockName,
     section::{
+        ignored_errors::has_aborted,
         queries::{roll_back_after_failed_commit, roll_back_raw_sql},
-        raw_transaction::is_explicit_one_open,
     },
 };
 
@@ -25,7 +24,8 @@ use crate::{
 /// Returns the error of `work`, even if the rollback then fails. The failed rollback is reported later, when the
 /// section releases its lock.
 ///
-/// Returns [`NamedLockError::TransactionAborted`] for the lock `name` if `work` returns `Ok` after a deadlock.
+/// Returns [`NamedLockError::TransactionAborted`] for the lock `name` if `work` returns `Ok` after an error that has
+/// rolled the transaction back, such as a deadlock.
 ///
 /// Returns Diesel's error if `BEGIN` or `COMMIT` fails. Also returns Diesel's error if a savepoint could not be rolled
 /// back, because the enclosing transaction might then commit what `work` has written.
@@ -41,9 +41,9 @@ where
     let is_outermost = !is_test && status::depth(conn) == Ok(0);
     let (mut error, mut was_healthy) = (None, false);
     let work = |conn: &mut C| {
-        let earlier = status::deadlocks(conn);
+        let earlier = status::aborts(conn);
         let mut value = work(conn);
-        if value.is_ok() && has_deadlocked(conn, earlier) {
+        if value.is_ok() && ready(has_aborted::<Blocking, C>(conn, earlier)) {
             value = Err(Error::from(NamedLockError::TransactionAborted { name: name.clone() }).into());
         }
         let value = value.map_err(|work_error| {
@@ -78,11 +78,4 @@ where
         (Err(_), Some(work_error)) if failed_to_roll_back || status::depth(conn).is_err() => Err(work_error),
         (Err(diesel_error), _) => Err(diesel_error.into()),
     }
-}
-
-/// Returns whether a deadlock has aborted the transaction since the counts were `earlier`.
-fn has_deadlocked<C: AnyConnection>(conn: &mut C, earlier: Deadlocks) -> bool {
-    let now = status::deadlocks(conn);
-    now.certain > earlier.certain
-        || now.possible > earlier.possible && !ready(is_explicit_one_open::<Blocking, C>(conn))
 }

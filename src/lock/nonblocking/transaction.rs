@@ -17,6 +17,7 @@ use crate::{
     name::LockName,
     section::{
         after_panic::Enclosing,
+        ignored_errors::has_aborted,
         queries::{roll_back_after_failed_commit, roll_back_raw_sql},
     },
 };
@@ -32,7 +33,8 @@ use crate::{
 /// Returns the error of `work`, even if the rollback then fails. The failed rollback is reported later, when the
 /// section releases its lock.
 ///
-/// Returns [`NamedLockError::TransactionAborted`] for the lock `name` if `work` returns `Ok` after a deadlock.
+/// Returns [`NamedLockError::TransactionAborted`] for the lock `name` if `work` returns `Ok` after an error that has
+/// rolled the transaction back, such as a deadlock.
 ///
 /// Returns Diesel's error if `BEGIN` or `COMMIT` fails. Also returns Diesel's error if a savepoint could not be rolled
 /// back, because the enclosing transaction might then commit what `work` has written.
@@ -86,9 +88,9 @@ where
     // panic on the next such statement in a debug build.
     status::depth(conn)?;
     C::TransactionManager::begin_transaction(conn).await?;
-    let earlier_deadlocks = status::deadlocks(conn);
+    let earlier = status::aborts(conn);
     match work(&mut *conn).await {
-        Ok(_) if status::deadlocks(conn) > earlier_deadlocks => {
+        Ok(_) if has_aborted::<Nonblocking, C>(conn, earlier).await => {
             roll_back(conn).await?;
             Err(Error::from(NamedLockError::TransactionAborted { name: name.clone() }).into())
         }

@@ -114,7 +114,7 @@ where
     /// # Errors
     ///
     /// Returns the error of `work`, and Diesel's own errors from `BEGIN`, `COMMIT` and `ROLLBACK TO SAVEPOINT`. If
-    /// `work` ignores a deadlock, the error is a Diesel error that wraps
+    /// `work` ignores an error that ends the transaction, such as a deadlock, the error is a Diesel error that wraps
     /// [`TransactionAborted`](NamedLockError::TransactionAborted).
     pub fn transaction<T, E, F>(&mut self, work: F) -> Result<T, E>
     where

@@ -78,7 +78,7 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledGuard<P, DB> {
     /// # Errors
     ///
     /// Returns the error of `work`, and Diesel's own errors from `BEGIN`, `COMMIT` and `ROLLBACK TO SAVEPOINT`. If
-    /// `work` ignores a deadlock, the error is a Diesel error that wraps
+    /// `work` ignores an error that ends the transaction, such as a deadlock, the error is a Diesel error that wraps
     /// [`TransactionAborted`](NamedLockError::TransactionAborted).
     pub fn transaction<'a, 'c, T, E, F>(&'c mut self, work: F) -> impl Future<Output = Result<T, E>> + Send
     where

@@ -6,6 +6,7 @@ pub mod challenges;
 pub mod child;
 pub mod clusters;
 pub mod common;
+pub mod conflicts;
 pub mod database;
 pub mod deadlock;
 pub mod failing;
