@@ -12,6 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use diesel::result::QueryResult;
 use log::warn;
 use scopeguard::ScopeGuard;
 
@@ -19,7 +20,10 @@ use crate::{
     driver::Driver,
     error::guard::KeepAliveError,
     name::names::Names,
-    section::{log_line::TARGET, queries::longest_idle_time},
+    section::{
+        log_line::TARGET,
+        queries::{longest_idle_time, ping},
+    },
     session::ConnectionId,
 };
 
@@ -37,8 +41,9 @@ pub struct Watch {
     lost_at: OnceLock<Instant>,
     /// The time at which the last successful ping was sent, in nanoseconds since `start`.
     last_success_nanos: AtomicU64,
-    /// The lock counts as lost if no ping has succeeded for this long.
-    max_silence: Duration,
+    /// The lock counts as lost if no ping has succeeded for this long. If this is not set yet, the first
+    /// [`ping`](Self::ping) reads it from the server.
+    max_silence: OnceLock<Duration>,
     /// The callback to run when the lock is lost. This mutex is also used with the condition variable `loss_signal`.
     on_loss: Mutex<Option<Callback>>,
     loss_signal: Condvar,
@@ -51,7 +56,13 @@ impl Watch {
     /// latest response. With a later `start`, the watch underestimates the session's idle time until the first ping
     /// succeeds.
     pub(crate) fn new(start: Instant, max_silence: Duration, name: String) -> Self {
-        let (lost_at, last_success_nanos) = (OnceLock::new(), 0.into());
+        Self { max_silence: max_silence.into(), ..Self::with_unknown_limit(start, name) }
+    }
+
+    /// Creates a watch like [`new`](Self::new), which learns from its first [`ping`](Self::ping) for how long the
+    /// session may be silent.
+    pub(crate) fn with_unknown_limit(start: Instant, name: String) -> Self {
+        let (lost_at, last_success_nanos, max_silence) = (OnceLock::new(), 0.into(), OnceLock::new());
         Self {
             start,
             lost_at,
@@ -68,20 +79,17 @@ impl Watch {
     /// * A ping and all of its retries have failed. This normally means that the session has ended, which frees its
     ///   locks. A single ping is enough if it finds that Galera has [aborted Diesel's open
     ///   transaction](crate::docs::servers_and_proxies#aborted-transactions).
-    /// * The last successful ping was so long ago that the server may have closed the session. This check applies to a
-    ///   job's `run_kept_alive`, and inside the closure of an async section that has an idle limit. The blocking
-    ///   [`keep_alive_while`](crate::NamedLockExt::keep_alive_while) does not make this check.
+    /// * The last successful ping was so long ago that the server may have closed the session, as in a network
+    ///   partition. That time is the session's [idle limit](crate::docs::guards#the-idle-limit), or `wait_timeout` if
+    ///   it has no idle limit.
     ///
     /// Once this method has returned `true`, it always returns `true`. You should then stop computing, because the
     /// section fails even if the session turns out to be alive.
     ///
-    /// A result of `false` does not prove that the lock is still held. In a network partition, a blocking ping hangs
-    /// instead of failing, and an async ping fails only after its [time limit](crate::docs::nonblocking#time-limits).
-    /// To detect a partition, compare [`silent_for`](Self::silent_for) with the time for which the server lets the
-    /// session be idle.
+    /// This method does no I/O, so a session that was just killed counts as alive until the next ping.
     #[must_use]
     pub fn is_lost(&self) -> bool {
-        if self.silent_for() >= self.max_silence {
+        if self.time_until_expiry().is_zero() {
             // Record the loss permanently. We are about to report it to the caller, so a late response to a ping must
             // not undo it.
             let _ = self.lost_at.set(Instant::now());
@@ -107,9 +115,7 @@ impl Watch {
     }
 
     /// Returns how long ago the last successful ping was sent. If no ping has succeeded yet, returns the time since the
-    /// watch was started. That result does not include any time for which the session was idle before
-    /// [`keep_alive_while`](crate::NamedLockExt::keep_alive_while) was called, so the server may close the session
-    /// sooner than the result suggests.
+    /// watch was started.
     ///
     /// Once the returned time exceeds the session's [`IdleLimit`](crate::IdleLimit), the server may have granted the
     /// lock to another session.
@@ -124,7 +130,21 @@ impl Watch {
 
     /// Returns the time left until the lock counts as lost, unless another ping succeeds first.
     pub(crate) fn time_until_expiry(&self) -> Duration {
-        self.max_silence.saturating_sub(self.silent_for())
+        self.max_silence.get().map_or(Duration::MAX, |limit| limit.saturating_sub(self.silent_for()))
+    }
+
+    pub(crate) fn knows_limit(&self) -> bool {
+        self.max_silence.get().is_some()
+    }
+
+    /// Checks, in one round trip, that the session still responds. If the watch does not know its limit yet, the query
+    /// reads the session's `wait_timeout`.
+    pub(crate) async fn ping<D: Driver<C>, C>(&self, conn: &mut C) -> QueryResult<()> {
+        if self.knows_limit() {
+            return ping::<D, C>(conn).await;
+        }
+        let _ = self.max_silence.set(longest_idle_time::<D, C>(conn).await?);
+        Ok(())
     }
 
     /// Returns how long to pause after a successful ping.

@@ -191,7 +191,7 @@ struct PanicsOnPing;
 impl Instrumentation for PanicsOnPing {
     fn on_connection_event(&mut self, event: InstrumentationEvent<'_>) {
         let InstrumentationEvent::StartQuery { query, .. } = event else { return };
-        if query.to_string().starts_with("SELECT 1 LIMIT 1") {
+        if query.to_string().contains("@@wait_timeout") {
             panic_on_purpose();
         }
     }
@@ -231,7 +231,23 @@ fn a_panic_in_the_closure_stops_the_pings_and_is_resumed() {
     assert_healthy(&pool, &name);
 }
 
-/// During a partition, a ping hangs instead of failing, so `is_lost` stays `false` until the proxy is closed.
+/// The limit is set with raw SQL, so the watch can learn it only from the server.
+#[test]
+fn a_partition_counts_as_a_loss_once_the_server_may_have_ended_the_session() {
+    let (network, name) = (Proxy::to(server()), unique_name("partitioned"));
+    let mut conn = DbConnection::establish(network.url()).unwrap();
+    assert_lost(NamedLock::new(&*name).unwrap().section(&mut conn, |conn| {
+        conn.batch_execute("SET SESSION wait_timeout = 3").unwrap();
+        conn.keep_alive_while(SHORT_INTERVAL, |watch| {
+            network.partition();
+            let _closes = guard(&network, Proxy::close);
+            assert_free_soon(&name);
+            assert!(watch.is_lost());
+        });
+    }));
+}
+
+/// During a partition, a ping hangs instead of failing, and `wait_timeout` is hours away.
 #[test]
 fn silent_for_grows_during_a_network_partition() {
     let (network, name) = (Proxy::to(server()), unique_name("silent"));

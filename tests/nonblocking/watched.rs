@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use diesel_async::AsyncConnection;
+use diesel_async::{AsyncConnection, SimpleAsyncConnection};
 use diesel_named_lock::{
     KeepAliveError, NamedLockError,
     nonblocking::{NamedLock, NamedLockExt, NamedLockGuard, pool::NamedLockPool},
@@ -122,4 +122,21 @@ async fn a_pooled_guard_can_be_kept_alive() {
     assert!(timeout(4 * PING_INTERVAL, watched.lost()).await.is_err());
     watched.into_guard().await.release().await.unwrap();
     assert_free(&name);
+}
+
+/// The limit is set with raw SQL, and expires before the time limit of a ping.
+#[tokio::test]
+async fn keep_alive_while_reports_a_partition_once_the_server_may_have_ended_the_session() {
+    let (network, name) = (Proxy::to(server()), unique_name("partitioned"));
+    let mut conn = testkit::nonblocking::polling::connect_to(network.url()).await;
+    conn.batch_execute(&format!("DO GET_LOCK('{name}', 0); SET SESSION wait_timeout = 3")).await.unwrap();
+    let start = Instant::now();
+    conn.keep_alive_while(PING_INTERVAL, async |watch| {
+        until("a response", || watch.silent_for() + 2 * PING_INTERVAL < start.elapsed() || watch.is_lost()).await;
+        network.partition();
+        until("the lock to be free", || holder(&name).is_none()).await;
+        assert!(watch.is_lost());
+        network.close();
+    })
+    .await;
 }

@@ -164,11 +164,13 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     /// Servers, firewalls and proxies close sessions that are idle for too long, and a closed session loses its locks.
     /// To prevent that, this method lends the connection to another thread, which pings the session immediately and
     /// then every `interval`. Each ping takes one round trip. An interval below one millisecond is treated as one
-    /// millisecond.
+    /// millisecond. The first ping reads the session's `wait_timeout`, and `compute` starts once that ping
+    /// has returned.
     ///
     /// A failed ping is retried, because `KILL QUERY` may have interrupted it. There are at most 20 attempts in total.
     /// If all attempts fail, [`Watch::is_lost`] returns `true` from then on, and the connection is marked as broken, so
-    /// that a pool closes it. After `compute` has returned, the crate kills the session, and the section fails.
+    /// that a pool closes it. After `compute` has returned, the crate kills the session, and the section fails. The
+    /// same happens if no ping succeeds for as long as the server lets the session be idle, as in a network partition.
     ///
     /// A ping is not retried if it finds that Galera has [aborted Diesel's open
     /// transaction](crate::docs::servers_and_proxies#aborted-transactions). That has the same effect as the failure of
@@ -201,7 +203,7 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     ///
     /// A ping has no time limit, so in a network partition it hangs instead of failing. This method then blocks until
     /// the network recovers or the operating system closes the connection, even if `compute` has already returned or
-    /// panicked. To detect a partition, `compute` can call [`Watch::silent_for`].
+    /// panicked.
     ///
     /// # Panics
     ///
@@ -214,7 +216,7 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
         Self: Send,
         F: FnOnce(&Watch) -> T,
     {
-        let watch = Watch::new(Instant::now(), Duration::MAX, "keep_alive_while".to_owned());
+        let watch = Watch::with_unknown_limit(Instant::now(), "keep_alive_while".to_owned());
         keep_alive::keep_alive_while(self, interval, watch, compute)
     }
 

@@ -23,7 +23,7 @@ use crate::{
     error::{NamedLockError, guard::KeepAliveError},
     lock::watch::{Watch, watch_guard},
     name::{LockName, names::Names},
-    section::{kill::kill_own, queries::ping},
+    section::kill::kill_own,
     session::ConnectionId,
 };
 
@@ -264,9 +264,15 @@ where
         // Nothing is ever sent on this channel. `done_sender` is dropped when `compute` returns or panics, which wakes
         // the ping thread.
         let (done_sender, done_receiver) = mpsc::channel::<Infallible>();
+        // This channel is also only closed, when the first ping has returned or panicked.
+        let (pinged_sender, pinged_receiver) = mpsc::channel::<Infallible>();
         let watch = &watch;
         let pings = scope.spawn(move || {
-            watch.ping_while(interval, &done_receiver, || ready(ping::<Blocking, C>(conn)).map(|()| true));
+            let mut pinged_sender = Some(pinged_sender);
+            watch.ping_while(interval, &done_receiver, || {
+                let _closed_afterwards = pinged_sender.take();
+                ready(watch.ping::<Blocking, C>(conn)).map(|()| true)
+            });
             if watch.is_lost() {
                 status::mark_broken(conn);
                 // Kill the session. If the ping was only interrupted, the session is still alive, and the release could
@@ -276,6 +282,10 @@ where
                 ready(kill_own::<Blocking, C>(conn));
             }
         });
+        if !watch.knows_limit() {
+            // If the first ping hung while `compute` runs, the watch could never report that the limit has passed.
+            let _ = pinged_receiver.recv();
+        }
         let value = compute(watch);
         drop(done_sender);
         pings.join().unwrap_or_else(|panic| panic::resume_unwind(panic));

@@ -165,8 +165,9 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     ///
     /// # What it does not promise
     ///
-    /// In a network partition, a ping fails only after its [time limit](crate::docs::nonblocking#time-limits). Until
-    /// then, you can call [`Watch::silent_for`] to find out how long the session has not responded.
+    /// In a network partition, a ping fails only after its [time limit](crate::docs::nonblocking#time-limits). The
+    /// lock counts as lost sooner if the session's idle limit or `wait_timeout` expires first. Outside the closure of a
+    /// section with an idle limit, the watch knows that time only once its first ping has returned.
     ///
     /// # Panics
     ///
@@ -178,8 +179,11 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
         'a: 'c,
     {
         Box::pin(async move {
-            let limit = idle_limit(self).unwrap_or(Duration::MAX);
-            let watch = Watch::new(Instant::now(), limit, "keep_alive_while".to_owned());
+            let (start, name) = (Instant::now(), "keep_alive_while".to_owned());
+            let watch = match idle_limit(self) {
+                Some(limit) => Watch::new(start, limit, name),
+                None => Watch::with_unknown_limit(start, name),
+            };
             keep_alive::keep_alive_while(self, interval, &watch, compute(&watch)).await
         })
     }

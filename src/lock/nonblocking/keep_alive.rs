@@ -30,7 +30,7 @@ use crate::{
         watch::{Watch, watch_guard},
     },
     name::{LockName, names::Names},
-    section::{kill::kill_own, queries::ping},
+    section::kill::kill_own,
     session::ConnectionId,
 };
 
@@ -242,7 +242,7 @@ async fn ping_until<C: AnyConnection>(watch: &Watch, conn: &mut C, interval: Dur
     loop {
         let sent = watch.elapsed();
         let mut pinged = poison_on_drop(conn);
-        let response = ping::<Nonblocking, C>(&mut pinged).await.map(|()| true);
+        let response = watch.ping::<Nonblocking, C>(&mut pinged).await.map(|()| true);
         if !watch.record_response(sent, disarm_poison(pinged, response)) {
             watch.mark_lost();
             status::mark_broken(conn);
