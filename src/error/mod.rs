@@ -339,6 +339,9 @@ pub enum NamedLockError {
     /// has yet to release the lock. The fields `ended` and `source` report the outcome. If the original connection has
     /// returned to its pool, the kill can hit another caller who has checked that connection out.
     ///
+    /// On Galera, a `KILL` would commit the open transaction of the replacement connection. The crate therefore rolls
+    /// such a transaction back, and closes the replacement connection too.
+    ///
     /// A [proxy](crate::docs::servers_and_proxies#proxies) can also cause this error, by moving the connection to
     /// another session. The closure may then have written without its lock.
     #[error(

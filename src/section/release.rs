@@ -28,6 +28,7 @@ use crate::{
         Statement,
         backend::Mariadb,
         release::{OutsideTransaction, ReleaseLock, Response},
+        session::KillWouldCommit,
     },
 };
 
@@ -318,17 +319,43 @@ impl LockTracker {
 
     /// Returns the error for a swapped connection. First kills the original session if it still holds the lock, unless
     /// the lock was borrowed from an outer section.
-    async fn handle_swap<D: Driver<C>, C>(&self, conn: &mut C, index: usize, other: ConnectionId) -> NamedLockError {
-        let killed = match self.borrowed.contains(&index) {
+    async fn handle_swap<D: Driver<C>, C>(
+        &mut self,
+        conn: &mut C,
+        index: usize,
+        other: ConnectionId,
+    ) -> NamedLockError {
+        let killed = match self.killed || self.borrowed.contains(&index) {
             true => Ok(false),
-            false => kill_holder::<D, C>(conn, self.session, self.name(index)).await,
+            false => self.kill_swapped_out::<D, C>(conn, index).await,
         };
-        if killed.is_err() {
+        if killed.is_err() && !self.killed {
             // The original session could not be killed. Behind a proxy, that session may end when this connection is
             // closed.
             kill_own::<D, C>(conn).await;
         }
         self.swapped(index, other, killed)
+    }
+
+    /// Kills the original session if it holds the lock at `index`, and returns whether it did.
+    ///
+    /// Galera would commit the new connection's transaction before the `KILL`, so that transaction is rolled back
+    /// first. The new session is then killed too, or the rest of its transaction would run and commit on its own.
+    async fn kill_swapped_out<D: Driver<C>, C>(&mut self, conn: &mut C, index: usize) -> QueryResult<bool> {
+        let found = who_holds::<D, C>(conn, self.name(index)).await?;
+        if found.holder != Some(self.session) {
+            return Ok(false);
+        }
+        let would_commit =
+            found.in_transaction == Some(true) && query_with_retry::<D, C, _>(conn, &KillWouldCommit).await?;
+        if would_commit {
+            roll_back_raw_sql::<D, C>(conn).await?;
+        }
+        let killed = kill_holder::<D, C>(conn, self.session, self.name(index)).await;
+        if would_commit {
+            self.kill::<D, C>(conn).await;
+        }
+        killed
     }
 
     fn swapped(&self, index: usize, found: ConnectionId, killed: QueryResult<bool>) -> NamedLockError {

@@ -175,6 +175,37 @@ no_static_query_id!(KillOwn, ExpireOwn, Kill);
 pub(crate) const ALLOW_KILL_WITHOUT_MAJORITY: [&str; 2] =
     ["SET SESSION wsrep_dirty_reads = ON", "SET SESSION wsrep_dirty_reads = DEFAULT"];
 
+/// Queries whether the session has an open transaction on a Galera node, which commits it before it executes a `KILL`.
+/// Unlike Diesel, the server also knows of a transaction that raw SQL has begun.
+pub(crate) struct KillWouldCommit;
+
+impl<DB: NamedLockBackend> QueryFragment<DB> for KillWouldCommit {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
+        // Only MariaDB reads `/*M! */`. Naming `@@wsrep_on` would fail on a MariaDB that was built without Galera.
+        out.push_sql(
+            "CAST(/*M! COUNT(*) * @@in_transaction + */ 0 AS SIGNED) \
+             /*M! FROM information_schema.SESSION_VARIABLES \
+             WHERE VARIABLE_NAME = 'WSREP_ON' AND VARIABLE_VALUE = 'ON' */",
+        );
+        Ok(())
+    }
+}
+
+impl Query for KillWouldCommit {
+    type SqlType = BigInt;
+}
+
+cached!(KillWouldCommit => KillWouldCommit);
+
+impl Statement for KillWouldCommit {
+    type Row = i64;
+    type Response = bool;
+
+    fn read(&self, commits: i64) -> bool {
+        commits != 0
+    }
+}
+
 /// The timeouts of one session, in seconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Timeouts {

@@ -8,7 +8,7 @@ use std::{
 };
 
 use diesel::{connection::SimpleConnection, prelude::*, r2d2::Pool, result::Error};
-use diesel_named_lock::{LockName, NamedLock, NamedLockError, NamedLockExt, pool::NamedLockPool};
+use diesel_named_lock::{NamedLock, NamedLockError, NamedLockExt, pool::NamedLockPool};
 use testkit::{
     aborts::has_galera,
     backend::DbConnection,
@@ -185,26 +185,33 @@ fn after_all_attempts_to_roll_back_have_failed_the_kill_commits() {
 
 /// Checks a limit that `docs/deployments.md` states.
 #[test]
-fn killing_another_session_commits_the_open_transaction() {
+fn killing_another_session_by_hand_commits_the_open_transaction() {
     if !has_galera() {
         return;
     }
-    let stored_after = |kill: &dyn Fn(&mut DbConnection, &mut DbConnection, &LockName)| {
-        let (table, name) = (Unfinished::on(shared_node()), LockName::new(unique_name("other")).unwrap());
-        let (mut conn, mut victim) = (table.connect(), table.connect());
-        conn.batch_execute(&format!("BEGIN; {}", table.insert())).unwrap();
-        kill(&mut conn, &mut victim, &name);
-        drop(conn);
-        table.stored()
-    };
-    let by_hand = stored_after(&|conn, victim, _| conn.batch_execute(&format!("KILL {}", id(victim))).unwrap());
-    let swapped = stored_after(&|conn, victim, name| {
-        let section: Result<(), NamedLockError> = victim.with_named_lock(name, AMPLE_TIME, |victim| {
-            mem::swap(victim, conn);
+    let table = Unfinished::on(shared_node());
+    let (mut conn, mut victim) = (table.connect(), table.connect());
+    conn.batch_execute(&format!("BEGIN; {}", table.insert())).unwrap();
+    conn.batch_execute(&format!("KILL {}", id(&mut victim))).unwrap();
+    drop(conn);
+    assert_eq!(table.stored(), 1);
+}
+
+#[test]
+fn killing_a_swapped_out_session_commits_nothing_on_the_new_connection() {
+    if !has_galera() {
+        return;
+    }
+    for begin in RAW_BEGINS {
+        let (table, names) = (Unfinished::on(shared_node()), ["swapped", "swapped_too"].map(unique_name));
+        let (mut conn, mut other) = (table.connect(), table.connect());
+        other.batch_execute(&format!("{begin}; {}", table.insert())).unwrap();
+        let section = NamedLock::all_of(&names).unwrap().run(&mut conn, |conn| {
+            mem::swap(conn, &mut other);
             Ok(())
         });
         assert!(matches!(section, Err(NamedLockError::ConnectionSwapped { ended: true, .. })), "{section:?}");
-        mem::swap(victim, conn);
-    });
-    assert_eq!([by_hand, swapped], [1; 2]);
+        names.iter().for_each(|name| table.assert_rolled_back_and_free(name));
+        conn.batch_execute("DO 0").expect_err("the rest of the transaction must not run");
+    }
 }

@@ -13,7 +13,7 @@ use crate::{
         acquire::{self, GetLock, GetLockOnMysql, GetLockOrTryOnce},
         holder::{DescribeSession, LockOwnership, Process, WhoAmI, WhoHolds, WhoHoldsAtAcquire},
         release::{self, OutsideTransaction, ReleaseLock},
-        session::{Autocommit, ErrorNumber, Leftovers, Ping, ReadTimeouts, ReleaseAllLocks, Timeouts},
+        session::{Autocommit, ErrorNumber, KillWouldCommit, Leftovers, Ping, ReadTimeouts, ReleaseAllLocks, Timeouts},
         several::{GetLocks, ReleaseLocks},
         state::{SessionState, WithState},
     },
@@ -129,6 +129,7 @@ scripted! {
     DescribeSession: (self, _server, _response) => Process::default().into_session_info(OTHER), vec![],
         [Exchange::Other];
     ReleaseAllLocks: (self, server, _response) => release_all(server), vec![], [Exchange::Other];
+    KillWouldCommit: (self, _server, _response) => false, vec![], [Exchange::Other];
 }
 
 impl<const CHECKS_INNODB: bool> Scripted for crate::statement::session::IsReadOnly<CHECKS_INNODB> {}
