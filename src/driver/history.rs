@@ -5,6 +5,8 @@ use std::{
     time::Instant,
 };
 
+use crate::name::{LockName, names::Names};
+
 #[derive(Default)]
 pub(crate) struct History {
     /// Set when the server reports that no transaction is open. The hook clears it at the first statement that may
@@ -16,6 +18,8 @@ pub(crate) struct History {
     pub(crate) was_writable: bool,
     /// When a section was first refused because the server is read-only.
     pub(crate) first_refusal: Option<Instant>,
+    /// The names that the application gave to running sections, each with the locks that the section holds instead.
+    pub(crate) aliases: Vec<(LockName, Names)>,
 }
 
 /// Returns `false` if `query` is certain not to begin a transaction in a session with autocommit.

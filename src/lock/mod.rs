@@ -358,6 +358,7 @@ impl NamedLock {
         let idle_limit = self.idle_limit.map(IdleLimit::new).transpose()?;
         let slots = self.slots.clone();
         Ok(Request {
+            name: self.names.first().clone(),
             deadline: timeout.start(),
             first_wait: timeout,
             reentrant,

@@ -13,6 +13,8 @@ use super::{
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Slots {
     pub(crate) kind: FamilyKind,
+    /// The name that the application chose, such as `mail`.
+    pub(crate) name: LockName,
     /// The common prefix of the lock names, such as `mail:permit`.
     pub(crate) family: LockName,
     /// The name of the turnstile, followed by the names of the slots.
@@ -39,7 +41,7 @@ impl Slots {
         let members = iter::once(Member::Turnstile).chain((1..=count).map(Member::Slot));
         let names = members.map(|member| member.name_in(&family)).collect();
         let beyond = Member::Slot(count + 1).name_in(&family);
-        Self { kind, family, names, wanted, beyond }
+        Self { kind, name: name.clone(), family, names, wanted, beyond }
     }
 
     pub(crate) fn turnstile(&self) -> &LockName {

@@ -41,6 +41,8 @@ const MAX_NAMES_AFTER_DEADLINE: usize = 100;
 /// The options for acquiring the locks of a [`LockTracker`].
 #[derive(Debug, Clone)]
 pub(crate) struct Request {
+    /// The first name of the `NamedLock` or job that makes the request. The locks on the server may have other names.
+    pub(crate) name: LockName,
     pub(crate) deadline: Deadline,
     /// How long the server waits for the first lock. Unlike the time that remains until `deadline`, this timeout can
     /// be a whole number of seconds. MySQL supports whole seconds best.
@@ -108,7 +110,10 @@ impl LockTracker {
             Ok(()) | Err(NamedLockError::Timeout { .. }) => self.check_state::<D, C>(conn, request).await.and(acquired),
             failed => failed,
         };
-        let Err(error) = acquired else { return Ok(()) };
+        let Err(error) = acquired else {
+            self.add_aliases::<D, C>(conn, request);
+            return Ok(());
+        };
         // The closure has not run, so the release must not look for a transaction.
         self.checked_start = None;
         if !self.killed && matches!(&error, NamedLockError::Broken { source, .. } if OutOfSync::is(source)) {

@@ -19,6 +19,7 @@ use crate::{
     statement::{
         holder::{DescribeSession, LockOwnership, Process, ProcessList, WhoAmI, WhoHolds},
         session::{FailInTransaction, IN_TRANSACTION, IsReadOnly, NOT_RECORDED, Ping, ROLLBACK, ReadTimeouts},
+        slots::CountHeld,
     },
 };
 
@@ -76,6 +77,19 @@ pub(crate) async fn held_on<D: Driver<C>, C>(
 pub(crate) async fn holds_lock<D: Driver<C>, C>(conn: &mut C, name: &LockName) -> QueryResult<bool> {
     let ownership = who_holds::<D, C>(conn, name).await?;
     Ok(ownership.is_own_session() || !ownership.is_free() && Some(who_am_i::<D, C>(conn).await?) == ownership.holder)
+}
+
+/// Returns whether this session holds every one of the locks, whatever its `pseudo_thread_id`.
+pub(super) async fn holds_all<D: Driver<C>, C>(conn: &mut C, names: &[LockName]) -> QueryResult<bool> {
+    if names.len() > 1 && query_with_retry::<D, C, _>(conn, &CountHeld { names }).await?.0 == names.len() {
+        return Ok(true);
+    }
+    for name in names {
+        if !holds_lock::<D, C>(conn, name).await? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// Describes the session that holds the lock, with as much detail as this account may see. Returns `None` if the lock

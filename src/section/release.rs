@@ -41,6 +41,7 @@ impl LockTracker {
     /// Returns an error if a lock was lost or a transaction was left open. Even then, either nothing is held afterwards
     /// or the session was killed.
     pub(crate) async fn release<D: Driver<C>, C>(&mut self, conn: &mut C) -> Result<(), NamedLockError> {
+        self.remove_aliases::<D, C>(conn);
         // A job's transaction is still open here only if the application's hook has panicked.
         #[cfg(feature = "job")]
         if self.transaction.take().is_some() {

@@ -184,6 +184,7 @@ fn section(conn: &mut FakeConnection, case: Case, names: &Names, works: &[Work])
         _ => Instant::now() + Duration::from_secs(86_400),
     });
     let request = Request {
+        name: names.first().clone(),
         deadline,
         first_wait: timeout,
         reentrant,

@@ -6,7 +6,7 @@ use diesel::result::{Error, QueryResult};
 
 use super::{
     kill::kill_own,
-    queries::{holds_lock, is_writable},
+    queries::{holds_all, is_writable},
     raw_transaction,
     refusal::with_state,
 };
@@ -20,7 +20,6 @@ use crate::{
     statement::{
         holder::{LockOwnership, WhoHolds},
         session::Timeouts,
-        slots::CountHeld,
         state::SessionState,
     },
 };
@@ -47,6 +46,8 @@ pub(crate) struct LockTracker {
     pub(super) slots: Option<Arc<Slots>>,
     /// The indexes in `names` of the locks that an outer section holds. This section must not release those locks.
     pub(super) borrowed: Vec<usize>,
+    /// How many [aliases](super::aliases) the section has recorded.
+    pub(super) alias_count: u8,
     /// How many transactions and savepoints were open when the section began. They belong to an outer section.
     pub(super) outer_depth: u32,
     /// The timeouts of the session before an idle limit shortened them.
@@ -87,6 +88,7 @@ impl LockTracker {
             was_not_held: false,
             slots: None,
             borrowed: Vec::new(),
+            alias_count: 0,
             outer_depth: 0,
             timeouts: None,
             idle_limit: None,
@@ -209,16 +211,7 @@ impl LockTracker {
         if self.needs_writable && !is_writable::<D, C>(conn, true).await? {
             return Err(Error::QueryBuilderError("the server is read-only".into()));
         }
-        let names = self.names.as_slice();
-        if names.len() > 1 && query_with_retry::<D, C, _>(conn, &CountHeld { names }).await?.0 == names.len() {
-            return Ok(true);
-        }
-        for name in names {
-            if !holds_lock::<D, C>(conn, name).await? {
-                return Ok(false);
-            }
-        }
-        Ok(true)
+        holds_all::<D, C>(conn, self.names.as_slice()).await
     }
 
     /// Kills the session to free its locks, and marks the connection as broken so that a pool closes it. This is the

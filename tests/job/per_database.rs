@@ -30,14 +30,14 @@ fn a_running_job_is_busy_only_in_its_own_database() {
 }
 
 #[test]
-fn still_holds_needs_the_name_from_lock_name_on_instead_of_the_name_of_the_job() {
+fn still_holds_accepts_the_name_of_the_job_and_the_name_of_its_lock() {
     let database = database_with_ledger();
     for job in jobs().map(SingletonJob::per_database) {
         let outcome = job.run(&mut database.connect(), |conn| {
             let name = job.lock_name_on(conn)?;
             Ok::<_, JobError>([conn.still_holds(name)?, conn.still_holds(job.name())?])
         });
-        assert_eq!(outcome.unwrap(), JobOutcome::Ran([true, false]));
+        assert_eq!(outcome.unwrap(), JobOutcome::Ran([true, true]));
     }
 }
 

@@ -7,7 +7,8 @@ use std::{
     time::Duration,
 };
 
-use diesel_named_lock::{NamedLock, NamedLockError, NamedLockExt};
+use diesel::connection::SimpleConnection;
+use diesel_named_lock::{NamedLock, NamedLockError, NamedLockExt, permits::SharedLock};
 
 use testkit::{backend::DbConnection, common::*};
 
@@ -97,7 +98,7 @@ fn a_guard_holds_a_permit_and_reports_its_slot() {
     let mut guard = permits(&name, 2).permit().acquire(connect()).unwrap();
     assert_eq!(guard.names()[0].as_str(), slot(&name, 2));
     assert!(guard.still_holds().unwrap());
-    assert!(!(*guard).still_holds(&*name).unwrap(), "no lock on the server has the name of the permits");
+    assert!((*guard).still_holds(&*name).unwrap());
     assert_eq!(holder(&slot(&name, 2)), Some(guard.connection_id().get()));
     guard.release().unwrap();
     first.end().unwrap();
@@ -129,4 +130,28 @@ fn a_permit_does_not_conflict_with_a_named_lock_of_the_same_name() {
     let outcome: Outcome<Outcome<()>> =
         permits(&name, 1).permit().run(&mut conn, |conn| Ok(NamedLock::new(&name)?.no_wait().run(conn, |_| Ok(()))));
     outcome.unwrap().unwrap();
+}
+
+#[test]
+fn still_holds_accepts_the_name_of_held_permits_or_of_a_shared_lock() {
+    let (mut conn, name) = (connect(), unique_name("holds"));
+    let (permits, shared) = (permits(&name, 3), SharedLock::new(&name).unwrap());
+    for lock in [permits.permit(), permits.permits(2).unwrap(), shared.shared(), shared.exclusive()] {
+        let section = lock.section(&mut conn, |conn| {
+            let holds = |conn: &mut DbConnection| {
+                [&*name, lock.names()[0].as_str()].map(|name| conn.still_holds(name).unwrap())
+            };
+            let before = holds(conn);
+            conn.batch_execute("DO RELEASE_ALL_LOCKS()").unwrap();
+            (before, holds(conn))
+        });
+        assert_eq!(section.unwrap().value, ([true; 2], [false; 2]), "{lock:?}");
+    }
+    let _elsewhere = hold(permits.permit());
+    let after_inner_section = permits.permit().run(&mut conn, |conn| {
+        permits.permit().reentrant().run(conn, |_| Outcome::Ok(()))?;
+        conn.still_holds(&name)
+    });
+    assert!(after_inner_section.unwrap());
+    assert!(!conn.still_holds(&name).unwrap());
 }

@@ -18,7 +18,7 @@ use crate::{
     error::NamedLockError,
     lock::watch::Watch,
     name::LockName,
-    section::queries::holds_lock,
+    section::aliases::holds_lock_or_alias,
     statement::backend::NamedLockBackend,
 };
 
@@ -194,9 +194,9 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     /// risk that the step runs without the lock. Some risk remains, because the session may be killed right after the
     /// server has responded.
     ///
-    /// `name` must be the lock's real name. In a job, get it from `SingletonJob::lock_name_on`, because with an option
-    /// such as `per_database`, this method returns `false` for the job's own name. For a permit or a shared lock,
-    /// acquire a guard and call the guard's `still_holds` instead.
+    /// `name` may also be the name of the permits, the shared lock or the job whose section is running. If the
+    /// connection has your own `Instrumentation`, the crate can't remember such a name, and returns `false` unless a
+    /// lock on the server has it. In that case, use `SingletonJob::lock_name_on`, or a guard's `still_holds`.
     ///
     /// # Errors
     ///
@@ -212,7 +212,7 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
         let name = name.try_into().map_err(Into::into);
         Box::pin(async move {
             let (name, mut conn) = (name?, poison_on_drop(self));
-            let holds = holds_lock::<Nonblocking, Self>(&mut conn, &name).await;
+            let holds = holds_lock_or_alias::<Nonblocking, Self>(&mut conn, &name).await;
             Ok(disarm_poison(conn, holds)?)
         })
     }
