@@ -140,6 +140,7 @@ fn email_addresses_that_a_column_treats_as_equal_share_a_lock_or_are_refused() {
         assert_eq!(lock_of_email(email), *expected);
     }
     assert_ne!(lock_of_email("bob@example.org"), lock);
+    assert!(!lock.unwrap().as_str().contains("ann"));
 }
 
 #[test]
