@@ -76,56 +76,86 @@ impl SingletonJob {
         first_holder: Option<&SessionInfo>,
         seen: &mut Contention,
     ) -> Result<bool, Skip> {
-        let busy = || Skip::Busy(first_holder.cloned().map(Box::new));
         // Take the time before the reads, so that the last read is recent even if this process stalls.
         let polled = Instant::now();
         let holder = self.holder_of::<D, C>(conn, lock).await?;
-        let mut snapshot = self.committed_snapshot::<D, C>(conn).await?;
-        if let Some(row) = self.row_of_same_work(&snapshot).filter(|row| !row.has_ended()) {
-            // Usually the run belongs to the holder that we already know, and no further query is needed.
-            let session = Some(row.connection_id.into());
-            if holder == session
-                && first_holder.map(|first| first.connection_id) == session
-                && snapshot.lock_of(row, self.name()) == *lock
-                && !snapshot.is_superseded(row, self.name())
-            {
-                return Err(busy());
-            }
-            self.skip_if_running::<D, C>(conn).await?;
-            // The run may have ended since the first read, so read its result.
-            snapshot = self.committed_snapshot::<D, C>(conn).await?;
-        }
+        let snapshot = self.read_unless_running::<D, C>(conn, lock, holder, first_holder).await?;
         // Under `READ UNCOMMITTED`, the holder's run may show an end that has yet to be committed.
         let may_be_ending = |row: &Row| !row.reader.reads_committed && holder == Some(row.connection_id.into());
         if self.row_of_same_work(&snapshot).is_some_and(may_be_ending) {
-            return Err(busy());
+            return Err(busy(first_holder));
         }
         self.skip_if_certainly_not_due(&snapshot)?;
-        let ended_runs =
-            self.relevant_row(&snapshot).map_or(0, |row| row.runs.saturating_sub((!row.has_ended()).into()));
-        if ended_runs > *seen.ended_runs.get_or_insert(ended_runs) && self.row_of_same_work(&snapshot).is_some() {
+        if self.was_attempted_meanwhile(&snapshot, seen) {
             // The holder has attempted this work and failed. If we went on to acquire the lock, hosts that call in the
             // same instant would use up one attempt each.
-            return Err(busy());
+            return Err(busy(first_holder));
         }
         if holder != seen.holder || self.may_delay_start::<D, C>(conn, lock, &snapshot).await? {
             (seen.holder, seen.could_start_since) = (holder, Instant::now());
         }
-        if polled < seen.could_start_since + START_TIME && polled < seen.began + LONGEST_WAIT {
+        let may_wait = polled < seen.began + LONGEST_WAIT;
+        if may_wait && polled < seen.could_start_since + START_TIME {
             return Ok(holder.is_some());
         }
-        if let Verdict::NotDue(next) = self.verdict(&snapshot) {
-            return Err(self.not_due(&snapshot, next));
+        self.skip_unless_starting::<D, C>(conn, holder, &snapshot, may_wait).await?;
+        seen.could_start_since = Instant::now();
+        Ok(true)
+    }
+
+    /// Reads the job's rows. Returns [`Skip::Busy`] instead if a run of the same work is in progress. `holder` is the
+    /// session that held `lock` just before this read.
+    async fn read_unless_running<D: Driver<C>, C>(
+        &self,
+        conn: &mut C,
+        lock: &LockName,
+        holder: Option<ConnectionId>,
+        first_holder: Option<&SessionInfo>,
+    ) -> Result<Snapshot, Skip> {
+        let snapshot = self.committed_snapshot::<D, C>(conn).await?;
+        let Some(row) = self.row_of_same_work(&snapshot).filter(|row| !row.has_ended()) else { return Ok(snapshot) };
+        // Usually the run belongs to the holder that we already know, and no further query is needed.
+        let session = Some(row.connection_id.into());
+        if holder == session
+            && first_holder.map(|first| first.connection_id) == session
+            && snapshot.lock_of(row, self.name()) == *lock
+            && !snapshot.is_superseded(row, self.name())
+        {
+            return Err(busy(first_holder));
+        }
+        self.skip_if_running::<D, C>(conn).await?;
+        // The run may have ended since the first read, so read its result.
+        Ok(self.committed_snapshot::<D, C>(conn).await?)
+    }
+
+    /// Returns whether a run of the same work has ended since the first poll. At the first poll, this stores the number
+    /// of ended runs in `seen`.
+    fn was_attempted_meanwhile(&self, snapshot: &Snapshot, seen: &mut Contention) -> bool {
+        let ended_runs =
+            self.relevant_row(snapshot).map_or(0, |row| row.runs.saturating_sub((!row.has_ended()).into()));
+        ended_runs > *seen.ended_runs.get_or_insert(ended_runs) && self.row_of_same_work(snapshot).is_some()
+    }
+
+    /// Returns the result of a call whose `holder` has not recorded a start in time. Returns `Ok` instead if the call
+    /// `may_wait` longer, and the holder seems to be merely slow.
+    async fn skip_unless_starting<D: Driver<C>, C>(
+        &self,
+        conn: &mut C,
+        holder: Option<ConnectionId>,
+        snapshot: &Snapshot,
+        may_wait: bool,
+    ) -> Result<(), Skip> {
+        if let Verdict::NotDue(next) = self.verdict(snapshot) {
+            return Err(self.not_due(snapshot, next));
         }
         let holder = match holder {
             Some(holder) => Some(describe_session::<D, C>(conn, holder).await.map_err(JobError::from)?.for_error()),
             None => None,
         };
-        if let Some(holder) = holder.as_deref().filter(|_| polled < seen.began + LONGEST_WAIT)
-            && self.may_be_starting::<D, C>(conn, holder, &snapshot).await?
+        if let Some(holder) = holder.as_deref().filter(|_| may_wait)
+            && self.may_be_starting::<D, C>(conn, holder, snapshot).await?
         {
-            seen.could_start_since = Instant::now();
-            return Ok(true);
+            return Ok(());
         }
         let job = self.name().clone();
         Err(Skip::Error(match self.key.clone() {
@@ -200,4 +230,8 @@ impl SingletonJob {
         ledger::end_read::<D, C>(conn, snapshot.autocommits()).await.map_err(|failed| self.ledger_error(failed))?;
         Ok(snapshot)
     }
+}
+
+fn busy(holder: Option<&SessionInfo>) -> Skip {
+    Skip::Busy(holder.cloned().map(Box::new))
 }
