@@ -132,36 +132,57 @@ impl Signals {
     /// A sender may signal this process first, and then its whole group, as timeout(1) does. So each event is held back
     /// until its sender has finished, and one repetition in that time is dropped.
     pub fn for_each(mut self, launcher: Option<Pid>, supervisor: Pid, mut handle: impl FnMut(Event, Route)) {
-        let route = |origin: &Origin| match sender(origin) {
-            Some(sender) if Some(sender) == launcher => Route::Launcher,
-            _ => Route::Direct,
-        };
-        let (mut queue, mut last_from_command) = (VecDeque::new(), None::<(i32, Instant)>);
+        let (mut queue, mut command) = (VecDeque::new(), CommandSignals { supervisor, last: None });
         while !self.0.is_closed() {
             queue.extend(self.0.wait());
             while let Some(origin) = queue.pop_front() {
-                let mut is_from_command = false;
-                if let Some(pid) = sender(&origin).filter(|_| route(&origin) == Route::Direct) {
-                    // A sender that has been reaped can't be identified. But a child that Bash has just forked may
-                    // react to its script's `kill 0` by running the same EXIT trap, and then ends at once.
-                    let may_be_echo = last_from_command
-                        .is_some_and(|(signal, at)| signal == origin.signal && at.elapsed() < ECHO_TIME);
-                    is_from_command = descends_from(pid, supervisor) || (may_be_echo && process(pid).is_none());
-                    if is_from_command {
-                        last_from_command = Some((origin.signal, Instant::now()));
+                let (route, is_from_command) = match sender(&origin) {
+                    None => (Route::Direct, false),
+                    sender if sender == launcher => (Route::Launcher, false),
+                    Some(sender) => {
+                        // Identify the sender first, because it may end during the wait.
+                        let is_from_command = command.has_sent(origin.signal, sender);
+                        self.drop_repetition(&mut queue, origin.signal, sender);
+                        (Route::Direct, is_from_command)
                     }
-                    let has_finished = wait_for_sender(pid);
-                    queue.extend(self.0.pending());
-                    let is_repetition = |other: &Origin| (other.signal, sender(other)) == (origin.signal, Some(pid));
-                    if has_finished && let Some(index) = queue.iter().position(is_repetition) {
-                        queue.remove(index);
-                    }
-                }
-                if let Some(event) = event(&origin, route(&origin), is_from_command) {
-                    handle(event, route(&origin));
+                };
+                if let Some(event) = event(&origin, route, is_from_command) {
+                    handle(event, route);
                 }
             }
         }
+    }
+
+    /// Waits for the process `from` to finish sending, and adds the signals that have arrived meanwhile to `queue`. If
+    /// that process has finished, removes one repetition of its `signal` from the queue.
+    fn drop_repetition(&mut self, queue: &mut VecDeque<Origin>, signal: i32, from: Pid) {
+        let has_finished = wait_for_sender(from);
+        queue.extend(self.0.pending());
+        let is_repetition = |other: &Origin| (other.signal, sender(other)) == (signal, Some(from));
+        if has_finished && let Some(index) = queue.iter().position(is_repetition) {
+            queue.remove(index);
+        }
+    }
+}
+
+/// Recognises the signals that the command or one of its descendants has sent.
+struct CommandSignals {
+    /// The command's parent.
+    supervisor: Pid,
+    /// The last such signal, and when it was recognised.
+    last: Option<(i32, Instant)>,
+}
+
+impl CommandSignals {
+    fn has_sent(&mut self, signal: i32, sender: Pid) -> bool {
+        // A sender that has been reaped can't be identified. But a child that Bash has just forked may react to its
+        // script's `kill 0` by running the same EXIT trap, and then ends at once.
+        let may_be_echo = self.last.is_some_and(|(last, at)| last == signal && at.elapsed() < ECHO_TIME);
+        let has_sent = descends_from(sender, self.supervisor) || (may_be_echo && process(sender).is_none());
+        if has_sent {
+            self.last = Some((signal, Instant::now()));
+        }
+        has_sent
     }
 }
 
