@@ -101,7 +101,8 @@ use crate::{error::NamedLockError, lock::NamedLock, name::LockName};
 ///   end,
 /// * **rolls back** the closure's uncommitted changes if the closure returns an error or panics.
 ///
-/// A job without a ledger does none of this, so with autocommit off, it needs a transaction around its whole closure.
+/// A job without a ledger leaves the session's transaction to you, as any other section does, so in such a session, run
+/// it with [`run_transaction`](Self::run_transaction).
 ///
 /// Commit your own changes before you call `run`. The commit at the beginning of `run` may have to wait for a backup.
 /// If `KILL QUERY` interrupts the waiting commit, the server may roll back your changes without reporting an error.

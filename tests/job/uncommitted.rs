@@ -8,7 +8,7 @@ use std::{
 
 use diesel::{connection::SimpleConnection, prelude::*};
 use diesel_named_lock::{
-    NamedLockConnection,
+    NamedLockConnection, NamedLockExt,
     job::{JobError, JobOutcome, JobState},
 };
 use test_server::Server;
@@ -101,6 +101,25 @@ fn without_autocommit_a_job_commits_its_writes_only_with_a_ledger_or_a_transacti
     assert_eq!((outcome, committed_rows(&database)), (Ok(RAN), Some(1)));
     let outcome = job("ledger").once_for(1).run(&mut connect(), insert);
     assert_eq!((outcome, committed_rows(&database)), (Ok(RAN), Some(2)));
+    let outcome = job("run_transaction").run_transaction(&mut connect(), insert);
+    assert_eq!((outcome, committed_rows(&database)), (Ok(RAN), Some(3)));
+}
+
+/// A commit at the end of the job would store the first half of a transaction that the caller then rolls back.
+#[test]
+fn without_autocommit_a_job_without_a_ledger_leaves_the_transaction_to_its_caller_as_diesel_and_a_section_do() {
+    let database = database();
+    create_table(&database);
+    let mut conn = connect_without_autocommit(&database);
+    let insert = |conn: &mut DbConnection| conn.batch_execute("INSERT INTO written VALUES (1)");
+    for (end, stored) in [("ROLLBACK", 0), ("COMMIT", 3)] {
+        insert(&mut conn).unwrap();
+        conn.with_named_lock(unique_name("section"), PATIENCE, insert).unwrap();
+        assert_eq!(job("no_ledger").run(&mut conn, insert), Ok(RAN));
+        assert_eq!(committed_rows(&database), Some(0));
+        conn.batch_execute(end).unwrap();
+        assert_eq!(committed_rows(&database), Some(stored));
+    }
 }
 
 #[test]
