@@ -15,10 +15,13 @@ use super::{
     server_time::ServerTime,
     sql::{self, Fragment, Rows},
 };
-use crate::driver::{
-    Driver,
-    retry::{Failed, RetryOn, pauses, retry},
-    transaction::{commit, commit_with_retry, roll_back},
+use crate::{
+    driver::{
+        Driver,
+        retry::{Failed, RetryOn, pauses, retry},
+        transaction::{commit, commit_with_retry, roll_back},
+    },
+    name::LockName,
 };
 
 /// The maximum length of a host name in the ledger, in characters.
@@ -40,6 +43,13 @@ pub(super) async fn read_id<D: Driver<C>, C>(
     query: &Fragment<(Binary, Binary)>,
 ) -> Result<Option<RowId>, Failed> {
     Ok(retry!(D, conn, RetryOn::UnknownError, D::rows(conn, query.clone()).await)?.pop())
+}
+
+/// Returns the ids of the sessions that hold any of `locks`.
+pub(super) async fn holders<D: Driver<C>, C>(conn: &mut C, locks: &[LockName]) -> Result<Vec<u64>, Failed> {
+    let query = sql::listing::holders(locks);
+    let holders: Vec<Option<u64>> = retry!(D, conn, RetryOn::UnknownError, D::rows(conn, query.clone()).await)?;
+    Ok(holders.into_iter().flatten().collect())
 }
 
 pub(super) async fn has_no_key<D: Driver<C>, C>(conn: &mut C, row: &Row) -> Result<bool, Failed> {

@@ -81,7 +81,11 @@ fn micros(time: &'static str) -> Fragment {
 }
 
 fn list(items: impl IntoIterator<Item = Fragment>) -> Fragment {
-    let parts = items.into_iter().flat_map(|item| sql(", ?", [item]).0);
+    join(", ", items)
+}
+
+fn join(separator: &'static str, items: impl IntoIterator<Item = Fragment>) -> Fragment {
+    let parts = items.into_iter().flat_map(|item| [Part::Text(separator)].into_iter().chain(item.0));
     Fragment(parts.skip(1).collect(), PhantomData)
 }
 

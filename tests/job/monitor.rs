@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use diesel::{connection::SimpleConnection, prelude::*, sql_query, sql_types::Text};
-use diesel_named_lock::job::{Alarm, LedgerCursor, SingletonJob, read_ledger, read_ledger_page};
-use testkit::backend::DbConnection as MysqlConnection;
+use diesel_named_lock::job::{Alarm, JobState, LedgerCursor, LedgerEntry, SingletonJob, read_ledger, read_ledger_page};
+use testkit::{backend::DbConnection as MysqlConnection, hooks::before_statement};
 
-use crate::database::*;
+use crate::{cost::count_round_trips, database::*};
 
 pub fn alarms(conn: &mut MysqlConnection, job: &SingletonJob, limit: Duration) -> Vec<String> {
     job.alarms(conn, limit).unwrap().iter().map(Alarm::to_string).collect()
@@ -150,4 +150,42 @@ fn the_pages_together_have_the_entries_of_the_whole_ledger() {
     };
     assert!(read_pages(LedgerCursor::all_jobs()) == whole);
     assert!(read_pages(LedgerCursor::one_job(&whole[0].job)) == whole[..2502]);
+}
+
+#[test]
+fn thousands_of_abandoned_keys_take_few_round_trips_and_do_not_hide_a_running_key() {
+    let database = database_with_ledger();
+    let (mut conn, job) = (database.connect(), job("abandoned"));
+    assert_runs(&job.clone().once_for("first"), &mut conn);
+    database.add_succeeded_keys("");
+    let abandon = "UPDATE named_lock_ledger SET ended_at = NULL, tracked_run = runs, attempt = 1, \
+                   key_lock = CONCAT(job, job_key) WHERE LENGTH(job_key) = 4";
+    conn.batch_execute(abandon).unwrap();
+    let states = |entries: Vec<LedgerEntry>| {
+        let count = |state| entries.iter().filter(|entry| entry.key.is_some() && entry.status.state == state).count();
+        [JobState::Abandoned, JobState::Running].map(count)
+    };
+    during_run(&job.clone().once_for("running").lock_per_key(), &database, || {
+        let round_trips = [
+            count_round_trips(&mut conn, |conn| assert!(job.given_up_keys(conn).unwrap().is_empty())),
+            count_round_trips(&mut conn, |conn| {
+                assert_eq!(job.clone().max_attempts(1).given_up_keys(conn).unwrap().len(), 2500);
+            }),
+            count_round_trips(&mut conn, |conn| assert_eq!(job.alarms(conn, DAY).unwrap(), [])),
+            count_round_trips(&mut conn, |conn| assert_eq!(states(job.unsuccessful_keys(conn).unwrap()), [2500, 1])),
+            count_round_trips(&mut conn, |conn| assert_eq!(states(read_ledger(conn).unwrap()), [2500, 1])),
+        ];
+        assert!(round_trips[0] == 2 && round_trips.iter().all(|count| *count < 40), "{round_trips:?}");
+    });
+}
+
+#[test]
+fn a_key_that_ends_between_the_read_of_its_row_and_of_its_lock_is_not_abandoned() {
+    let database = database_with_ledger();
+    let (mut conn, job) = (database.connect(), job("ends"));
+    abandon(&job.clone().once_for("a").lock_per_key(), &database);
+    let mut other = database.connect();
+    let succeed = move || other.batch_execute("UPDATE named_lock_ledger SET ended_at = started_at").unwrap();
+    conn.set_instrumentation(before_statement(1, "IS_USED_LOCK", succeed));
+    assert_eq!(job.unsuccessful_keys(&mut conn).unwrap(), []);
 }

@@ -54,23 +54,31 @@ impl fmt::Display for Alarm {
     }
 }
 
+/// A job's alarms, with the facts from which the job itself was judged.
+#[derive(Debug)]
+#[cfg_attr(not(feature = "async"), expect(dead_code, reason = "only the program reports the facts"))]
+pub struct Health {
+    pub alarms: Vec<Alarm>,
+    pub last_run: Option<JobStatus>,
+    /// The time of the server's clock.
+    pub now: SystemTime,
+}
+
 impl SingletonJob {
-    pub(super) async fn find_alarms<D: Driver<C>, C>(
-        &self,
-        conn: &mut C,
-        limit: Duration,
-    ) -> Result<Vec<Alarm>, JobError> {
+    pub(super) async fn find_health<D: Driver<C>, C>(&self, conn: &mut C, limit: Duration) -> Result<Health, JobError> {
         self.check_values()?;
         let now = ledger::server_time::<D, C>(conn).await;
         let now = now.map_err(|error| self.read_error::<D, C>(conn, Failed { number: None, error }))?;
         let earliest = now.checked_sub(limit).unwrap_or(UNIX_EPOCH);
-        let of_job = match self.last_run::<D, C>(conn).await? {
+        let last_run = self.last_run::<D, C>(conn).await?;
+        let of_job = match &last_run {
             None => Some(Alarm::NeverRan),
             Some(status) if status.given_up => Some(Alarm::GivenUp),
             Some(status) => (status.last_success < Some(earliest)).then_some(Alarm::NoRecentSuccess),
         };
         let keys = self.find_unsuccessful_keys::<D, C>(conn).await?;
-        Ok(of_job.into_iter().chain(keys.into_iter().filter_map(|entry| key_alarm(entry, earliest))).collect())
+        let of_keys = keys.into_iter().filter_map(|entry| key_alarm(entry, earliest));
+        Ok(Health { alarms: of_job.into_iter().chain(of_keys).collect(), last_run, now })
     }
 }
 

@@ -93,7 +93,7 @@ impl SingletonJob {
     ///
     /// Returns the errors of [`status`](Self::status).
     pub fn alarms<C: AnyConnection>(&self, conn: &mut C, limit: Duration) -> Result<Vec<Alarm>, JobError> {
-        ready(self.find_alarms::<Blocking, C>(conn, limit))
+        ready(self.find_health::<Blocking, C>(conn, limit)).map(|health| health.alarms)
     }
 
     /// Returns the entries of the job's keys whose last run has failed, is abandoned or is in progress. The entries are
@@ -127,8 +127,9 @@ impl SingletonJob {
 /// by job, and a job's own entry comes before the entries of its keys. To read a single job, use
 /// [`SingletonJob::status`]. For a large ledger, use [`read_ledger_page`].
 ///
-/// This function takes two round trips, plus up to six for each run that has not ended. The result is not a consistent
-/// snapshot, because one run may end while another is being looked up.
+/// This function takes two round trips, plus up to six for each job or key whose run has not ended. Abandoned keys are
+/// cheaper, because one query checks the locks of 500 keys. The result is not a consistent snapshot, because one run
+/// may end while another is being looked up.
 ///
 /// Call this function outside a transaction. Inside a transaction, a run that has ended may look abandoned. In a
 /// session without autocommit, any read begins a transaction, so commit first.

@@ -1,8 +1,9 @@
 //! Finds the keys of a job whose last run has not succeeded.
 
+use super::abandoned::AbandonedRuns;
 use crate::{
     driver::Driver,
-    job::{JobError, JobState, LedgerEntry, SingletonJob, due::Policy, ledger, sql::listing},
+    job::{JobError, JobState, JobStatus, LedgerEntry, SingletonJob, due::Policy, ledger, sql::listing},
 };
 
 impl SingletonJob {
@@ -11,27 +12,41 @@ impl SingletonJob {
         &self,
         conn: &mut C,
     ) -> Result<Vec<LedgerEntry>, JobError> {
+        self.find_keys::<D, C>(conn, |status| !matches!(status.state, JobState::Succeeded { .. })).await
+    }
+
+    pub(super) async fn find_given_up_keys<D: Driver<C>, C>(&self, conn: &mut C) -> Result<Vec<String>, JobError> {
+        let entries = self.find_keys::<D, C>(conn, |status| status.given_up).await?;
+        Ok(entries.into_iter().filter_map(|entry| entry.key).collect())
+    }
+
+    /// Returns the entries of the unsuccessful keys whose status `is_wanted`, sorted by key. A run without an end is
+    /// looked up only if it would be wanted as an abandoned run.
+    async fn find_keys<D: Driver<C>, C>(
+        &self,
+        conn: &mut C,
+        is_wanted: fn(&JobStatus) -> bool,
+    ) -> Result<Vec<LedgerEntry>, JobError> {
         self.check_values()?;
-        let rows = ledger::read::<D, C>(conn, &listing::unsuccessful_keys(self.name().as_str())).await;
         // If this job has periods, its retry options apply to the periods, so don't judge its keys by them.
         let policy = if self.policy.period.is_some() { Policy::default() } else { self.policy.clone() };
+        let job_for = |key| Self { key, policy: policy.clone(), ..self.clone() };
+        let query = listing::unsuccessful_keys(self.name().as_str());
+        let rows = ledger::read::<D, C>(conn, &query).await;
+        let mut rows = rows.map_err(|failed| self.read_error::<D, C>(conn, failed))?;
+        rows.retain(|row| is_wanted(&job_for(row.key()).status_of(row, false)));
+        let abandoned = AbandonedRuns::find::<D, C>(conn, &rows, &query).await;
+        let abandoned = abandoned.map_err(|failed| self.read_error::<D, C>(conn, failed))?;
         let mut entries = Vec::new();
-        for row in rows.map_err(|failed| self.read_error::<D, C>(conn, failed))? {
-            let job = Self { key: row.key(), policy: policy.clone(), ..self.clone() };
-            let status = match row.has_ended() {
-                true => Some(job.status_of(&row, false)),
-                false => job.last_run::<D, C>(conn).await?,
+        for row in rows {
+            let job = job_for(row.key());
+            let status = match abandoned.needs_lookup(&row) {
+                true => job.last_run::<D, C>(conn).await?.filter(is_wanted),
+                false => Some(job.status_of(&row, false)),
             };
-            // A run without an end may have succeeded since we read its row.
-            let status = status.filter(|status| !matches!(status.state, JobState::Succeeded { .. }));
             entries.extend(status.map(|status| LedgerEntry { job: row.job(), key: job.key, status }));
         }
         entries.sort_by(|a, b| a.key.cmp(&b.key));
         Ok(entries)
-    }
-
-    pub(super) async fn find_given_up_keys<D: Driver<C>, C>(&self, conn: &mut C) -> Result<Vec<String>, JobError> {
-        let entries = self.find_unsuccessful_keys::<D, C>(conn).await?;
-        Ok(entries.into_iter().filter(|entry| entry.status.given_up).filter_map(|entry| entry.key).collect())
     }
 }

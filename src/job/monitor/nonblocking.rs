@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use diesel::result::QueryResult;
 
-use super::{Alarm, LedgerCursor, pages::PAGE_ROWS};
+use super::{Alarm, LedgerCursor, alarm::Health, pages::PAGE_ROWS};
 use crate::{
     driver::{connection::nonblocking::AnyConnection, nonblocking::Nonblocking},
     job::{JobError, JobStatus, LedgerEntry, LedgerError, ledger, nonblocking::SingletonJob},
@@ -46,9 +46,21 @@ impl SingletonJob {
         conn: &mut C,
         limit: Duration,
     ) -> impl Future<Output = Result<Vec<Alarm>, JobError>> + Send {
+        async move { Ok(self.health(conn, limit).await?.alarms) }
+    }
+
+    /// Returns the [`alarms`](Self::alarms) together with the job's status and the server's time. This method exists
+    /// for the `named-lock` program, and is not part of the public API.
+    #[doc(hidden)]
+    #[expect(clippy::manual_async_fn, reason = "`Send` is part of the signature, also for generic callers")]
+    pub fn health<C: AnyConnection>(
+        &self,
+        conn: &mut C,
+        limit: Duration,
+    ) -> impl Future<Output = Result<Health, JobError>> + Send {
         async move {
             let mut conn = poison_on_drop(conn);
-            let result = self.0.find_alarms::<Nonblocking, C>(&mut conn, limit).await;
+            let result = self.0.find_health::<Nonblocking, C>(&mut conn, limit).await;
             disarm_poison(conn, result)
         }
     }

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 
+use super::abandoned::AbandonedRuns;
 use crate::{
     driver::Driver,
     job::{
@@ -54,8 +55,10 @@ impl LedgerCursor {
             Some(length) => ledger::read_id::<D, C>(conn, &listing::page_end(job, after, length)).await?,
             None => None,
         };
-        let rows = ledger::read::<D, C>(conn, &listing::page(job, after, end.as_ref())).await?;
-        let entries = entries::<D, C>(conn, rows, end.as_ref().map(|end| text(&end.job))).await?;
+        let query = listing::page(job, after, end.as_ref());
+        let rows = ledger::read::<D, C>(conn, &query).await?;
+        let abandoned = AbandonedRuns::find::<D, C>(conn, &rows, &query).await?;
+        let entries = entries::<D, C>(conn, rows, &abandoned, end.as_ref().map(|end| text(&end.job))).await?;
         (self.is_finished, self.last_row) = (end.is_none(), end);
         Ok(entries)
     }
@@ -65,6 +68,7 @@ impl LedgerCursor {
 async fn entries<D: Driver<C>, C>(
     conn: &mut C,
     rows: Vec<Row>,
+    abandoned: &AbandonedRuns,
     continued_job: Option<String>,
 ) -> Result<Vec<LedgerEntry>, LedgerError> {
     let (periods, rows): (Vec<_>, Vec<_>) = rows.into_iter().partition(Row::is_period_row);
@@ -77,7 +81,7 @@ async fn entries<D: Driver<C>, C>(
         let Some(row) = snapshot.key.as_ref().or(snapshot.summary()) else { continue };
         // A run without an end may still be running, so its lock must be checked. The job's own entry also needs a
         // separate query if its period row may be on a later page.
-        let needs_lookup = !row.has_ended() || key.is_none() && continued_job.as_ref() == Some(&job);
+        let needs_lookup = abandoned.needs_lookup(row) || key.is_none() && continued_job.as_ref() == Some(&job);
         // If the job's name is not a valid lock name, the row was written by hand and there is nothing to look up.
         let status = match needs_lookup.then(|| SingletonJob::new(job.as_str())) {
             Some(Ok(named_job)) => SingletonJob { key: key.clone(), ..named_job }.last_run::<D, C>(conn).await?,

@@ -1,9 +1,12 @@
 //! The queries that list many rows of the ledger.
 
-use diesel::sql_types::Binary;
+use diesel::sql_types::{BigInt, Binary, Nullable, Unsigned};
 
-use super::{Fragment, Part, PhantomData, bytes, is_key, raw, select, sql, unflagged_key_runs};
-use crate::job::row::{RowId, RowSqlType};
+use super::{Fragment, Part, PhantomData, bytes, is_key, join, raw, select, sql, unflagged_key_runs};
+use crate::{
+    job::row::{RowId, RowSqlType},
+    name::LockName,
+};
 
 /// Selects the rows that follow the row `after`, either of all jobs or only of `job`.
 fn rows_after(job: Option<&str>, after: Option<&RowId>) -> Fragment {
@@ -45,4 +48,10 @@ pub(in crate::job) fn unsuccessful_keys(job: &str) -> Fragment<RowSqlType> {
     let filter =
         "WHERE job = ? AND ? AND (error IS NOT NULL OR error IS NULL AND ended_at IS NULL) LIMIT 18446744073709551615";
     select(raw("NULL"), sql(filter, [bytes(job), is_key()]))
+}
+
+/// Reads the holder of each of `locks`, which must not be empty. The row of a free lock is NULL.
+pub(in crate::job) fn holders(locks: &[LockName]) -> Fragment<Nullable<Unsigned<BigInt>>> {
+    let holder = |lock: &LockName| sql("SELECT CAST(IS_USED_LOCK(?) AS UNSIGNED)", [bytes(lock.as_str())]);
+    sql("? LIMIT 18446744073709551615", [join(" UNION ALL ", locks.iter().map(holder))]).returning()
 }

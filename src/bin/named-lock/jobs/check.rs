@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use diesel_named_lock::{
     LockName,
-    nonblocking::job::{Alarm, JobError, SingletonJob, server_time},
+    nonblocking::job::{Alarm, JobError, SingletonJob},
 };
 use humantime::format_duration;
 
@@ -25,21 +25,20 @@ pub async fn check(server: &ServerOptions, name: &LockName, limit: Duration) -> 
 async fn judge(server: &ServerOptions, name: &LockName, limit: Duration) -> Result<(u8, String), Failure> {
     let mut conn = server.address()?.connect().await?;
     let job = SingletonJob::new(name)?;
-    let alarms = with_response_limit(job.alarms(&mut conn, limit)).await?.map_err(|error| match error {
+    let health = with_response_limit(job.health(&mut conn, limit)).await?.map_err(|error| match error {
         JobError::NoLedger { .. } => Failure::no_ledger(format!("job `{name}`"), "SELECT"),
         error => error.into(),
     })?;
-    let (status, word) = if alarms.is_empty() { (exit_status::OK, "OK") } else { (exit_status::CRITICAL, "CRITICAL") };
-    let last = with_response_limit(job.status(&mut conn)).await??;
-    let now = with_response_limit(server_time(&mut conn)).await?.map_err(Failure::unavailable)?;
-    let success = match last.and_then(|last| Some((last.last_success?, last.failures))) {
+    let (status, word) =
+        if health.alarms.is_empty() { (exit_status::OK, "OK") } else { (exit_status::CRITICAL, "CRITICAL") };
+    let success = match health.last_run.and_then(|last| Some((last.last_success?, last.failures))) {
         Some((success, failures)) => {
-            let age = Duration::from_secs(now.duration_since(success).unwrap_or_default().as_secs());
+            let age = Duration::from_secs(health.now.duration_since(success).unwrap_or_default().as_secs());
             format!("last succeeded {} ago; failures since: {failures}", format_duration(age))
         }
         None => "has no recorded success".to_owned(),
     };
-    Ok((status, format!("{word}: job `{name}` {success}{}", summarize(&alarms))))
+    Ok((status, format!("{word}: job `{name}` {success}{}", summarize(&health.alarms))))
 }
 
 /// The number of alarms that the line quotes. Monitoring systems cut off a long line.
