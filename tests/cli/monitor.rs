@@ -1,5 +1,6 @@
 //! Tests how `jobs` and `holder` report the keys of a job, also in a large ledger.
 
+use diesel::connection::SimpleConnection;
 use serde_json::Value;
 use testkit::{common::holder, database::database};
 
@@ -81,5 +82,17 @@ fn holder_needs_no_ledger_no_privilege_on_it_and_no_database() {
     for url in [&without_ledger.url, &job.0.url_with_grants(&["SELECT ON named_lock_fences"]), &without_database] {
         let found = finish(tool_at(url, &["holder", &job.0.name]));
         assert_eq!((found.status, &*found.stderr), (1, ""));
+    }
+}
+
+#[test]
+fn holder_and_break_report_a_free_lock_while_the_ledger_is_locked() {
+    let job = Job::new();
+    let mut backup = job.0.connect();
+    backup.batch_execute("LOCK TABLES named_lock_ledger WRITE").unwrap();
+    for mut program in [job.start("holder", ""), job.start("break", "--yes")] {
+        let found = program.finish();
+        assert!(found.status == 1 && found.stdout.contains("is free"), "{found:?}");
+        assert_one_message(&found.stderr, "Lock wait timeout");
     }
 }

@@ -21,7 +21,7 @@ pub async fn break_lock(options: &BreakOptions) -> Result<u8, Failure> {
     let mut conn = address.connect().await?;
     let Some(session) = holder(&mut conn, name).await.map_err(Failure::unavailable)? else {
         let mut parts = vec![describe_free_lock(&mut conn, name).await?];
-        parts.extend(describe_running_keys(&mut conn, name).await?);
+        parts.extend(describe_running_keys(conn, name).await);
         return nothing_done(&parts.join("; "));
     };
     if !options.yes {

@@ -34,7 +34,7 @@ mod leftovers;
 mod options;
 mod processes;
 mod signals;
-mod sql;
+pub mod sql;
 mod stop_requests;
 mod supervise;
 pub mod unquoted_script;
