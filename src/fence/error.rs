@@ -141,7 +141,8 @@ pub enum FenceError {
     /// was not checked, so don't write.
     #[error(
         "fencing token of named lock `{name}` can't be checked: the table `named_lock_fences` has an old format: {source}; \
-         run `diesel_named_lock::migration::MIGRATIONS` or the SQL of `named-lock init`, which keep all tokens",
+         run `diesel_named_lock::migration::MIGRATIONS`, or `named-lock init --apply` if those migrations are already \
+         recorded; both keep all tokens",
         name = .name.escaped()
     )]
     #[non_exhaustive]

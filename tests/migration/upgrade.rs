@@ -190,6 +190,28 @@ fn an_application_that_dropped_the_unused_tables_still_starts() {
     assert_eq!(applied(&database).len(), 4);
 }
 
+/// The server hides a table from an account that has no privilege on it. Such an account belongs to an application
+/// that does not use the table, and that must still start.
+#[test]
+fn a_table_that_the_upgrade_cannot_see_is_refused_later_with_advice_that_works() {
+    let database = database_of(FIRST_RELEASE);
+    let mut conn = database.connect();
+    let created = "('00000000000001namedlock'), ('00000000000002namedlock')";
+    conn.batch_execute(&format!("INSERT INTO __diesel_schema_migrations (version) VALUES {created}")).unwrap();
+    let mut migrator = database.connect_with_grants(&["ALL ON __diesel_schema_migrations"]);
+    assert_eq!(migrator.run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap().len(), 2);
+    let job = SingletonJob::new(unique_name("job")).unwrap().once_for(1);
+    let run = || job.run(&mut database.connect(), |_| Ok::<_, JobError>(()));
+    for error in [checked_token(&database).unwrap_err().to_string(), run().unwrap_err().to_string()] {
+        assert!(error.contains("`named-lock init --apply` if"), "{error}");
+    }
+    // This is the SQL that `named-lock init --apply` executes.
+    for migration in MigrationSource::<Db>::migrations(&MIGRATIONS).unwrap() {
+        migration.run(&mut conn).unwrap();
+    }
+    assert_eq!((checked_token(&database).unwrap(), run().unwrap()), (5, JobOutcome::Ran(())));
+}
+
 #[test]
 fn a_fence_check_on_the_first_releases_table_names_the_migrations_to_run() {
     let error = checked_token(&database_of(FIRST_RELEASE)).unwrap_err();
