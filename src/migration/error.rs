@@ -75,6 +75,20 @@ pub enum MigrationError {
         pending: String,
     },
 
+    /// A revert was refused, because another process changed which migration is the last one while this call waited
+    /// for the lock. For example, several processes have asked for the same revert. Nothing has run.
+    #[error(
+        "no migration was reverted, because another process has meanwhile changed the last applied migration from \
+         {before} to {name}; repeat the call only if you want to revert {name}"
+    )]
+    #[non_exhaustive]
+    LastChanged {
+        /// The full name of the migration that was the last one when the call began.
+        before: String,
+        /// The full name of the migration that the call would have reverted.
+        name: String,
+    },
+
     /// An earlier attempt to run or revert a migration did not finish, and may have partly taken effect. This call has
     /// run and reverted nothing. The error is not transient: it lasts until you have [repaired the
     /// database](crate::docs::migrations#repairing-a-failed-migration) and cleared the attempt's mark.
@@ -185,6 +199,7 @@ impl fmt::Debug for MigrationError {
             Self::Unplanned { .. } => "Unplanned",
             Self::InvalidVersion { .. } => "InvalidVersion",
             Self::NewerPending { .. } => "NewerPending",
+            Self::LastChanged { .. } => "LastChanged",
             Self::Unfinished { .. } => "Unfinished",
             Self::Failed { .. } => "Failed",
             Self::Lost { .. } => "Lost",

@@ -38,19 +38,15 @@ use crate::{
 /// The upper bound of a migration's idle limit, so that a vanished host can't block the others for hours.
 const LONGEST_IDLE_LIMIT: Duration = Duration::from_secs(5 * 60);
 
-/// Returns whether every migration of `source` is known to be applied, and none is partly reverted. Returns `false` if
-/// a query fails, so that the caller checks again under the lock.
-pub(super) fn is_up_to_date<C: AnyConnection + MigrationHarness<C::Backend>>(
-    conn: &mut C,
-    source: &impl MigrationSource<C::Backend>,
-) -> Result<bool, MigrationError> {
+/// Reads Diesel's table without acquiring the lock. Returns `None` if the table does not exist, or if a query fails.
+pub(super) fn history_without_lock<C: AnyConnection>(conn: &mut C) -> Result<Option<History>, MigrationError> {
     if status::depth(conn) != Ok(0) {
-        return Ok(false);
+        return Ok(None);
     }
     // A prepared `SET` may follow.
     proxysql::keep_batches_working(conn).map_err(NamedLockError::Database)?;
     let Ok(checked) = ready(check_without_lock::<Blocking, C>(conn, &LockName::from_static(LOCK_PREFIX))) else {
-        return Ok(false);
+        return Ok(None);
     };
     checked?;
     // Check that the table exists without preparing a statement. If the database was dropped and created again,
@@ -59,8 +55,17 @@ pub(super) fn is_up_to_date<C: AnyConnection + MigrationHarness<C::Backend>>(
     // Without autocommit, the queries have begun a transaction, which could block a process that is migrating. So
     // commit the transaction.
     let committed = ready(commit_with_retry::<Blocking, C>(conn));
-    let (Some(Ok(rows)), Ok(()), Ok(wanted)) = (rows, committed, source.migrations()) else { return Ok(false) };
-    let history = History::new(rows);
+    let (Some(Ok(rows)), Ok(())) = (rows, committed) else { return Ok(None) };
+    Ok(Some(History::new(rows)))
+}
+
+/// Returns whether every migration of `source` is known to be applied, and none is partly reverted. Returns `false` if
+/// a query fails, so that the caller checks again under the lock.
+pub(super) fn is_up_to_date<C: AnyConnection + MigrationHarness<C::Backend>>(
+    conn: &mut C,
+    source: &impl MigrationSource<C::Backend>,
+) -> Result<bool, MigrationError> {
+    let (Some(history), Ok(wanted)) = (history_without_lock(conn)?, source.migrations()) else { return Ok(false) };
     versions::check(&wanted, &history.applied)?;
     let is_applied = wanted.iter().all(|migration| history.applied.contains(&migration.name().version()));
     let is_up_to_date = is_applied && !history.is_unfinished_in(&wanted);

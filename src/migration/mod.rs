@@ -121,8 +121,6 @@
 //!   applied migrations. Don't set this variable in their session.
 //! * **Only programs that acquire the lock are excluded.** `diesel migration run` does not acquire it, so [run that
 //!   command under `named-lock run`](crate::docs::migrations#diesels-command-line).
-//! * **A revert is not idempotent.** If several processes call `revert_last_migration_locked`, each reverts one
-//!   migration.
 
 // `locked` acquires the lock, and restores or kills the session afterwards (`sql::settings`). Inside the lock, `steps`
 // decides which migrations to run, and `attempt` runs each one under a `mark`. Both see only a harness, so `adapter`
@@ -153,8 +151,9 @@ pub use self::{
     steps::{redo_last, revert_all, revert_last, run_pending},
 };
 use self::{
-    locked::{is_up_to_date, locked},
+    locked::{history_without_lock, is_up_to_date, locked},
     sql::current_database,
+    steps::revert_last_if_unchanged,
 };
 use crate::{
     driver::{
@@ -241,6 +240,9 @@ pub trait MigrationExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> + 
     ///
     /// As in Diesel, that need not be the migration that ran last, for example after you have merged an older branch.
     ///
+    /// The call reverts only the migration that was the last one when the call began. So of several processes that call
+    /// this method together, only one reverts a migration. A call that begins after that revert reverts the next one.
+    ///
     /// ```no_run
     /// # use std::time::Duration;
     /// # use diesel::MysqlConnection;
@@ -256,7 +258,8 @@ pub trait MigrationExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> + 
     ///
     /// # Errors
     ///
-    /// Returns [`MigrationError::Lock`], [`MigrationError::NoDatabase`], [`MigrationError::Lost`], or any error of
+    /// Returns [`MigrationError::LastChanged`] if another process has run or reverted the last migration meanwhile.
+    /// Also returns [`MigrationError::Lock`], [`MigrationError::NoDatabase`], [`MigrationError::Lost`], or any error of
     /// [`revert_last`].
     fn revert_last_migration_locked<S>(
         &mut self,
@@ -266,7 +269,9 @@ pub trait MigrationExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> + 
     where
         S: MigrationSource<DB>,
     {
-        locked(self, timeout, |harness| Ok([revert_last(harness, source)?])).map(|[version]| version)
+        let before = history_without_lock(self)?;
+        locked(self, timeout, |harness| Ok([revert_last_if_unchanged(harness, source, before)?]))
+            .map(|[version]| version)
     }
 
     /// Reverts all migrations, highest version first, and returns the versions that this call reverted.

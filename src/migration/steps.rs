@@ -74,9 +74,23 @@ pub fn revert_last<DB: NamedLockBackend>(
     harness: &mut impl MigrationHarness<DB>,
     source: impl MigrationSource<DB>,
 ) -> Result<MigrationVersion<'static>, MigrationError> {
+    revert_last_if_unchanged(harness, source, None)
+}
+
+/// Reverts the last migration, unless it is not the one that was the last in the history `before`.
+pub(super) fn revert_last_if_unchanged<DB: NamedLockBackend>(
+    harness: &mut impl MigrationHarness<DB>,
+    source: impl MigrationSource<DB>,
+    before: Option<History>,
+) -> Result<Version, MigrationError> {
     let plan = Plan::read(harness, &source)?;
     plan.refuse_if_unfinished()?;
-    let last = plan.last_applied()?;
+    let last = plan.last_applied(&plan.history)?;
+    if let Some(before) = before.and_then(|before| plan.last_applied(&before).ok())
+        && before.name().version() != last.name().version()
+    {
+        return Err(MigrationError::LastChanged { before: before.name().to_string(), name: last.name().to_string() });
+    }
     plan.take_steps(harness, [(Step::Revert, last)])?;
     Ok(last.name().version().as_owned())
 }
@@ -109,7 +123,7 @@ pub fn revert_all<DB: NamedLockBackend>(
 ) -> Result<Vec<MigrationVersion<'static>>, MigrationError> {
     let plan = Plan::read(harness, &source)?;
     plan.refuse_if_unfinished()?;
-    let applied = plan.newest_applied(usize::MAX)?;
+    let applied = plan.newest_applied(&plan.history, usize::MAX)?;
     plan.take_steps(harness, applied.into_iter().map(|migration| (Step::Revert, migration)))
 }
 
@@ -140,7 +154,7 @@ pub fn redo_last<DB: NamedLockBackend>(
 ) -> Result<MigrationVersion<'static>, MigrationError> {
     let plan = Plan::read(harness, &source)?;
     plan.refuse_if_unfinished()?;
-    let last = plan.last_applied()?;
+    let last = plan.last_applied(&plan.history)?;
     let pending = harness.pending_migrations(source).map_err(MigrationError::unplanned)?;
     let mut names = pending.iter().map(|migration| migration.name());
     if let Some(newer) = names.find(|name| name.version() > last.name().version()) {
@@ -184,15 +198,15 @@ impl<DB: NamedLockBackend> Plan<DB> {
         self.all.iter().find(|migration| migration.name().version() == *version)
     }
 
-    fn last_applied(&self) -> Result<&AnyMigration<DB>, MigrationError> {
-        self.newest_applied(1)?.pop().ok_or_else(|| MigrationError::unplanned(Diesels::NoMigrationRun))
+    fn last_applied(&self, history: &History) -> Result<&AnyMigration<DB>, MigrationError> {
+        self.newest_applied(history, 1)?.pop().ok_or_else(|| MigrationError::unplanned(Diesels::NoMigrationRun))
     }
 
-    /// Returns at most `count` of the applied migrations, highest version first. This crate's migrations count only if
-    /// the source contains them.
-    fn newest_applied(&self, count: usize) -> Result<Vec<&AnyMigration<DB>>, MigrationError> {
-        let mut applied: Vec<_> = self.history.applied.iter().map(Version::as_owned).collect();
-        for version in &self.history.applied {
+    /// Returns at most `count` of the migrations that are applied in `history`, highest version first. This crate's
+    /// migrations count only if the source contains them.
+    fn newest_applied(&self, history: &History, count: usize) -> Result<Vec<&AnyMigration<DB>>, MigrationError> {
+        let mut applied: Vec<_> = history.applied.iter().map(Version::as_owned).collect();
+        for version in &history.applied {
             // Translate an old version string of this crate into the current one, unless the source has the old string.
             // That is the case in an application that copied the old migration folders.
             if let Some(current) = versions::renamed(version).filter(|_| self.find(version).is_none()) {

@@ -1,5 +1,7 @@
 //! Tests reverting and redoing migrations.
 
+use std::thread;
+
 use diesel::connection::SimpleConnection;
 use diesel_migrations::MigrationHarness;
 use diesel_named_lock::migration::{MigrationError, MigrationExt, Step};
@@ -21,6 +23,28 @@ fn the_last_migration_is_reverted_and_its_version_returned() {
     assert_eq!(applied(&database), ["2", "1"]);
     assert!(!database.has_table("three"));
     assert_free(&lock_name(&database));
+}
+
+#[test]
+fn of_three_callers_that_wait_for_the_lock_only_one_reverts_a_migration() {
+    let (database, migrations) = (database(), three_tables());
+    database.connect().run_pending_migrations_locked(source(&migrations), AMPLE_TIME).unwrap();
+    let elsewhere = hold_elsewhere(&lock_name(&database));
+    let callers = [(); 3].map(|()| {
+        let (mut conn, source) = (database.connect(), source(&migrations));
+        let session = id(&mut conn);
+        let caller = thread::spawn(move || conn.revert_last_migration_locked(source, LONG_PATIENCE));
+        wait_until_waiting(session);
+        caller
+    });
+    drop(elsewhere);
+    let errors = Vec::from_iter(callers.into_iter().filter_map(|caller| caller.join().unwrap().err()));
+    assert_eq!((applied(&database), errors.len()), (version_strings(["2", "1"]), 2));
+    for error in errors {
+        assert!(!error.is_transient() && error.to_string().contains("from 3_three to 2_two"), "{error}");
+    }
+    let repeated = database.connect().revert_last_migration_locked(source(&migrations), AMPLE_TIME);
+    assert_eq!(repeated.unwrap().to_string(), "2");
 }
 
 #[test]
