@@ -115,6 +115,23 @@ pub enum QuorumError {
         nodes: Vec<NodeReport>,
     },
 
+    /// A transaction that one call of [`QuorumGuard::with_conn`](super::QuorumGuard::with_conn) left open can't
+    /// continue, for example because its session was killed. The closure of this call has not run, and the guard
+    /// refuses all further closures. It keeps its lock until you release it.
+    #[error(
+        "named lock `{}` has lost the transaction that an earlier closure left open on node `{}`: this closure has not \
+         run; release the guard, acquire the lock again, and repeat the whole transaction",
+        .name.escaped(),
+        Escaped(.node)
+    )]
+    #[non_exhaustive]
+    TransactionLost {
+        /// The lock.
+        name: LockName,
+        /// The name of the node on which the transaction was open.
+        node: String,
+    },
+
     /// An error that is not specific to quorums. The quorum returns it in these cases:
     ///
     /// * The lock's name or idle limit is invalid.
@@ -137,7 +154,7 @@ impl QuorumError {
     #[must_use]
     pub fn work_ran(&self) -> bool {
         match self {
-            Self::Lost { .. } => true,
+            Self::Lost { .. } | Self::TransactionLost { .. } => true,
             Self::Lock(error) => error.work_ran(),
             _ => false,
         }
@@ -303,6 +320,7 @@ mod tests {
             QuorumError::NoMajority { name: name(), needed: 2, required: None, waited, nodes: Vec::new() },
             QuorumError::NoHome { name: name(), waited, nodes: Vec::new() },
             QuorumError::Lost { name: name(), required: None, nodes: Vec::new() },
+            QuorumError::TransactionLost { name: name(), node: String::new() },
         ] {
             assert!(error.to_string().contains(r"lock `a\nb`"), "{error}");
         }

@@ -58,9 +58,9 @@ where
     /// named the home. On a cluster, a new home first has to catch up, for which each call waits up to the lock's
     /// timeout.
     ///
-    /// **A transaction must begin and end within one call**, because the home can change between two calls, for example
-    /// if its session is killed. The later statements would then run outside the transaction, and commit without its
-    /// earlier writes.
+    /// If `work` leaves a transaction open, the following calls use the same session until that transaction ends. The
+    /// guard can't see a transaction in a session without autocommit or with `completion_type = CHAIN`, or one that raw
+    /// SQL begins in a call during which the session fails.
     ///
     /// If `work` panics, a transaction that it has begun is rolled back before the next call or the release.
     ///
@@ -76,6 +76,9 @@ where
     ///
     /// Returns [`QuorumError::Lost`] without running `work` if the lock is lost. In that case, code that ran earlier
     /// under this guard may have overlapped with another holder.
+    ///
+    /// Returns [`QuorumError::TransactionLost`] without running `work` if an earlier call has left a transaction open,
+    /// and that transaction or its session is gone.
     ///
     /// Returns [`QuorumError::NoHome`] without running `work` if the guard holds no writable node, or if none has
     /// caught up in time. The guard keeps its lock, so you can call this method again later. If the error lasts,
@@ -100,19 +103,24 @@ where
     /// Fails in the same way as [`with_conn`](Self::with_conn).
     pub fn with_home<T>(&mut self, work: impl FnOnce(&str, &mut PooledConnection<M>) -> T) -> Result<T, QuorumError> {
         let lent = self.attempt.lend_to_guard()?;
-        Ok(self.lend_to(lent, |home, guard| work(home, guard)))
+        Ok(self.lend_to(lent, Attempt::take_back_from_guard, |home, guard| work(home, guard)))
     }
 
-    /// Runs `work` with the home node's name and connection. Afterwards, the node's worker gets the connection back,
-    /// even if `work` panics.
-    fn lend_to<T>(&mut self, lent: Lent<M>, work: impl FnOnce(&str, &mut NodeGuard<M>) -> T) -> T {
+    /// Runs `work` with the home node's name and connection. Afterwards, `take_back` gets the connection, and
+    /// whether `work` has panicked.
+    fn lend_to<T>(
+        &mut self,
+        lent: Lent<M>,
+        take_back: fn(&mut Attempt<M>, Lent<M>, bool),
+        work: impl FnOnce(&str, &mut NodeGuard<M>) -> T,
+    ) -> T {
         let (home, attempt) = (self.attempt.node_name(lent.0), &mut self.attempt);
         // Use a scope guard to detect a panic in `work`. `thread::panicking` would not do, because it is also true if a
         // destructor calls this method during an earlier panic.
-        let mut lent = scopeguard::guard(lent, |lent| attempt.take_back(lent, true));
+        let mut lent = scopeguard::guard(lent, |lent| take_back(attempt, lent, true));
         let value = work(&home, &mut lent.1);
         let lent = ScopeGuard::into_inner(lent);
-        self.attempt.take_back(lent, false);
+        take_back(&mut self.attempt, lent, false);
         value
     }
 
@@ -130,7 +138,7 @@ where
             guard.active_mut().note_result(&result);
             result
         };
-        let value = self.lend_to(lent, work);
+        let value = self.lend_to(lent, Attempt::take_back, work);
         match (value, self.release()) {
             (Ok(_), Err(error)) => Err(error.into()),
             (value, Ok(())) => value,

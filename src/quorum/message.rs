@@ -37,8 +37,11 @@ where
     /// Execute a command of the protocol.
     Execute(Command),
     /// Lend the node's guard, and with it the connection, so that the closure can use it. If `reads_server_info` is
-    /// set, read the server info again first. Unless `keeps_transaction` is set, make a broken connection usable first.
+    /// set, read the server info again first. If `keeps_transaction` is set, fail unless a transaction is open.
+    /// Otherwise make a broken connection usable first.
     Lend { reads_server_info: bool, keeps_transaction: bool },
+    /// Find out whether the closure has left a transaction open that Diesel does not know about.
+    FindRawTransaction,
     /// Wait on the worker's own session until the node has applied its cluster's commits.
     CatchUp(Cluster),
     /// Take back the guard that was lent. This is the only task that has no reply.
@@ -68,6 +71,8 @@ where
     /// The guard that [`Task::Lend`] requested, and the new server info if the task asked for it.
     Lent(Box<NodeGuard<M>>, Option<ServerInfo>),
     CaughtUp,
+    /// Whether [`Task::FindRawTransaction`] has found a transaction.
+    RawTransaction(bool),
     Described(NodeState),
     Failed(NodeState),
 }

@@ -126,6 +126,7 @@ mod node_set;
 mod protocol;
 mod same_server;
 mod sql;
+mod transaction;
 mod worker;
 mod worker_handle;
 mod workers;
@@ -255,6 +256,9 @@ type Turn = line::Turn<LockName, Infallible>;
 /// whatever the servers do. By then, the section has either begun or returned an error. Ending the section takes at
 /// most three times `answer_within`. The closure's own statements have no time limit. On a cluster, or while no node is
 /// writable, the search for a home can add twelve times `answer_within` to the wait.
+///
+/// A section without a timeout renews its wait after ten idle limits, which puts it at the end of the server's queue.
+/// A wait that it has abandoned on a stalled node therefore gives its thread and its connection back after that time.
 ///
 /// A section sets the idle limit on each of its connections, and restores the old setting afterwards, which takes two
 /// round trips to each node. To save them, give each pool an [`IdleLimit`] as its `connection_customizer`, with a

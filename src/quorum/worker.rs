@@ -27,6 +27,7 @@ use super::{
     node::{Node, pool_is_full},
     protocol::Command,
     sql::{self, Cluster},
+    transaction::{has_raw_transaction, require_transaction},
 };
 use crate::{
     driver::{
@@ -51,6 +52,10 @@ use crate::{
 /// A node counts as lost after this many check intervals without a confirmation. By comparison, the server frees the
 /// lock of a silent session only after the session's whole `wait_timeout`, which is three intervals.
 const MAX_MISSED_CHECKS: u32 = 2;
+
+/// A wait without a deadline is renewed after this many idle limits. Each renewal moves the session to the end of the
+/// server's queue, so it should be rare.
+const IDLE_LIMITS_PER_WAIT: u64 = 10;
 
 /// The state of the thread that does the I/O with one node on behalf of an `Attempt`.
 pub(super) struct Worker<M>
@@ -132,6 +137,7 @@ where
                 _ if self.shared.mailboxes.is_detached(self.id.mailbox) => return,
                 Task::Execute(command) => self.execute(command),
                 Task::Lend { reads_server_info, keeps_transaction } => self.lend(reads_server_info, keeps_transaction),
+                Task::FindRawTransaction => self.find_raw_transaction(),
                 Task::CatchUp(cluster) => self.catch_up(cluster),
                 Task::Describe => Reply::Described(self.describe()),
             };
@@ -297,6 +303,7 @@ where
             Command::Connect => self.connect(),
             Command::Refresh => self.refresh(),
             Command::Acquire => self.acquire(Timeout::After(Duration::ZERO)),
+            Command::Wait if self.shared.deadline.instant().is_none() => self.wait_until_detached(),
             Command::Wait => self.acquire(self.shared.deadline.remaining()),
             Command::WaitBriefly => self.acquire(Timeout::After(self.shared.deadline.at_most(self.node.answer_within))),
             Command::Release => self.release(),
@@ -369,6 +376,18 @@ where
         }
     }
 
+    /// Waits for the lock without a deadline. The wait takes place in steps, so that the worker can exit if the
+    /// `Attempt` has detached it after a stall. Otherwise it would keep its connection until the lock is free.
+    fn wait_until_detached(&mut self) -> Reply<M> {
+        let step = Timeout::After(Duration::from_secs(self.shared.idle_limit.seconds() * IDLE_LIMITS_PER_WAIT));
+        loop {
+            match self.acquire(step) {
+                Reply::Busy if !self.shared.mailboxes.is_detached(self.id.mailbox) => {}
+                reply => return reply,
+            }
+        }
+    }
+
     fn acquire(&mut self, timeout: Timeout) -> Reply<M> {
         let ConnectionState::Connected(conn) = std::mem::replace(&mut self.state, ConnectionState::NoConnection) else {
             return failed("its connection was lost");
@@ -418,8 +437,8 @@ where
         else {
             return failed("its session was lost");
         };
-        let repaired = if keeps_transaction { Ok(()) } else { self.repair(&mut guard) };
-        match repaired.and_then(|()| reads_server_info.then(|| self.node.server_info(&mut guard)).transpose()) {
+        let prepared = if keeps_transaction { require_transaction(&mut **guard) } else { self.repair(&mut guard) };
+        match prepared.and_then(|()| reads_server_info.then(|| self.node.server_info(&mut guard)).transpose()) {
             Ok(server_info) => {
                 // Make the guard responsible for restoring the timeouts. Then, even if the guard never comes back to
                 // this worker, the pool's next user does not get a connection with short timeouts.
@@ -447,6 +466,11 @@ where
             status::set_no_transaction(conn);
         }
         Ok(())
+    }
+
+    fn find_raw_transaction(&mut self) -> Reply<M> {
+        let ConnectionState::Locked(guard) = &mut self.state else { return failed("its session was lost") };
+        has_raw_transaction(&mut ***guard).map_or_else(failed, Reply::RawTransaction)
     }
 
     fn catch_up(&mut self, cluster: Cluster) -> Reply<M> {

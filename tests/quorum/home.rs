@@ -16,7 +16,7 @@ use testkit::{
     backend::Db,
     clusters::{WITHOUT_INNODB, kill_9, start, stop},
     common::{
-        Manager, PATIENCE, begin, is_mysql, number, panic_on_purpose, release_lock, skip, unique_name, wait_until,
+        Manager, PATIENCE, begin, id, is_mysql, number, panic_on_purpose, release_lock, skip, unique_name, wait_until,
     },
     hooks::before_statement,
     unfinished::Unfinished,
@@ -86,11 +86,15 @@ fn a_guard_moves_its_home_to_the_promoted_server_unless_a_transaction_is_open() 
     let (servers, ports) = primary_and_two_read_only_servers();
     let (quorum, name) = (patient_quorum_of(&servers), unique_name("promoted"));
     let mut guard = quorum.acquire(&lock(&name)).unwrap();
-    let begun = guard.with_conn(|conn| begin(conn).map(|()| port(conn)));
-    assert_eq!(begun.unwrap().unwrap(), ports[0]);
-    promote_third_server(&servers);
-    let committed = guard.with_conn(|conn| commit(conn).map(|()| port(conn)));
-    assert_eq!(committed.unwrap().unwrap(), ports[0]);
+    for is_raw in [false, true] {
+        set_read_only(&servers[0], "OFF");
+        let begun = guard.with_conn(|conn| if is_raw { conn.batch_execute("BEGIN") } else { begin(conn) });
+        begun.unwrap().unwrap();
+        promote_third_server(&servers);
+        assert_eq!(guard.with_conn(port).unwrap(), ports[0], "raw: {is_raw}");
+        let committed = guard.with_conn(|conn| if is_raw { conn.batch_execute("COMMIT") } else { commit(conn) });
+        committed.unwrap().unwrap();
+    }
     assert_eq!(guard.with_conn(port).unwrap(), ports[2]);
     guard.with_home(|node, conn| assert_eq!((node, port(conn)), ("c", ports[2]))).unwrap();
 
@@ -101,6 +105,56 @@ fn a_guard_moves_its_home_to_the_promoted_server_unless_a_transaction_is_open() 
     set_read_only(&servers[1], "OFF");
     assert_eq!(guard.with_conn(port).unwrap(), ports[1], "the next one");
     guard.release().expect("two of three");
+}
+
+#[test]
+fn a_guard_does_not_continue_a_transaction_whose_session_is_gone() {
+    // The second half either finds the old session dead, or finds a new session on the same node.
+    for (is_raw, waits_for_rejoin) in [(false, true), (true, false)] {
+        let (tables, name) = (servers().each_ref().map(Unfinished::on), unique_name("spanning"));
+        let lock = if waits_for_rejoin { lock(&name).idle_limit(IDLE_LIMIT) } else { lock(&name) };
+        let quorum = quorum();
+        let mut guard = quorum.acquire(&lock).unwrap();
+        let first_half = guard.with_conn(|conn| {
+            if is_raw { conn.batch_execute("BEGIN") } else { begin(conn) }.unwrap();
+            conn.batch_execute(&tables[0].insert()).unwrap();
+            id(conn)
+        });
+        let session = first_half.unwrap();
+        kill_session(&servers()[0], session);
+        wait_until("the session to be gone", || holders(servers(), &name)[0] != Some(session));
+        if waits_for_rejoin {
+            wait_until("a new session to count", || holders(servers(), &name)[0].is_some() && guard.nodes() == NAMES);
+        }
+        let mut second_half = || {
+            let table_on = |node: &str| &tables[NAMES.iter().position(|name| *name == node).unwrap()];
+            guard.with_home(|node, conn| conn.batch_execute(&table_on(node).insert()))
+        };
+        // A caller that tries again must be refused too.
+        let results = [second_half(), second_half()];
+        assert_eq!(tables.each_ref().map(Unfinished::stored), [0; 3], "raw: {is_raw}, {results:?}");
+        for error in results.map(Result::unwrap_err) {
+            assert!(!error.is_transient() && error.to_string().contains("repeat the whole transaction"), "{error}");
+        }
+        let released = guard.release();
+        assert!(matches!(released, Err(QuorumError::Lock(NamedLockError::TransactionLeftOpen { .. }))), "{released:?}");
+        let repeated =
+            quorum.acquire(&lock).unwrap().with_conn(|conn| conn.transaction(|conn| conn.batch_execute("DO 1")));
+        repeated.unwrap().unwrap();
+    }
+}
+
+#[test]
+fn a_guard_whose_calls_end_their_transactions_moves_on_after_its_home_is_killed() {
+    for sql in ["BEGIN; COMMIT", "SET completion_type = CHAIN; BEGIN; COMMIT", "SET autocommit = 0; BEGIN; COMMIT"] {
+        let mut guard = quorum().acquire(&unheld_lock()).unwrap();
+        let home = guard.with_conn(|conn| conn.batch_execute(sql).map(|()| (id(conn), port(conn))));
+        let (session, home) = home.unwrap().unwrap();
+        kill_session(&servers()[0], session);
+        wait_until("the session to be gone", || holders(servers(), guard.name().as_str())[0] != Some(session));
+        assert_ne!(guard.with_conn(port).unwrap(), home, "{sql}");
+        guard.release().unwrap();
+    }
 }
 
 /// A closure may succeed and still leave its connection marked as broken. For example, migrations do that if they can't

@@ -388,3 +388,25 @@ fn a_node_is_still_used_after_32_of_its_workers_have_panicked() {
     drop(guards);
     wait_until_all_nodes_are_used(&quorum);
 }
+
+/// The lock stays busy, so the server never ends the wait that the section has abandoned.
+#[test]
+fn a_section_that_waits_forever_gives_up_the_connection_that_it_left_on_a_stalled_node() {
+    let (servers, name) = (start_three_servers(), unique_name("stalled"));
+    let holders = servers.each_ref().map(|server| hold_on(server, &name));
+    let pools = urls(&servers).map(pool_to);
+    let quorum = builder_for_pools(&pools).build().unwrap();
+    let lock = lock(&name).wait_forever().idle_limit(Duration::from_secs(1));
+    let standby = thread::spawn(move || drop(quorum.acquire(&lock)));
+    wait_until_waiting_on(&servers[0]);
+    stop(&servers[0]);
+    wait_until("the section to move to another node", || waiters(&servers[1]) + waiters(&servers[2]) > 0);
+    resume(&servers[0]);
+    wait_until("the connections to be back in their pool", || {
+        let pool = pools[0].state();
+        pool.idle_connections == pool.connections
+    });
+    assert!(!standby.is_finished());
+    drop(holders);
+    standby.join().unwrap();
+}

@@ -14,11 +14,13 @@ use diesel::r2d2::{ManageConnection, PooledConnection};
 use super::{Attempt, NotAcquired};
 use crate::{
     driver::{connection::AnyConnection, status},
+    error::NamedLockError,
     quorum::{
         error::{NodeState, QuorumError},
         message::{NodeGuard, Reply, Task},
         node_set::NodeSet,
         sql::Cluster,
+        transaction::may_have_raw_transaction,
     },
     time::{Backoff, Deadline},
 };
@@ -68,12 +70,33 @@ where
             // The worker will roll back before it lends that connection again.
             self.left_open = None;
         }
+        if let Some(node) = self.open_transaction() {
+            return self.lend_with_transaction(node);
+        }
         let deadline = self.shared.lock.timeout.start();
         match self.lend_with_retry(deadline, NodeSet::default(), |_, behind| !behind.is_empty()) {
             Ok(lent) => Ok(lent),
             Err(NotLent::Lost) => Err(self.lost()),
             Err(NotLent::NoHome { .. }) => Err(self.no_home(deadline)),
         }
+    }
+
+    /// Borrows the connection on which an earlier closure has left a transaction open. No other session will do.
+    fn lend_with_transaction(&mut self, node: usize) -> Result<Lent<M>, QuorumError> {
+        let members = self.members().current();
+        if !self.is_transaction_lost && members.contains(node) && self.quorum.rules.is_enough(members) {
+            let task = Task::Lend { reads_server_info: false, keeps_transaction: true };
+            match self.ask(node, task, self.quorum.answer_within) {
+                Some(Reply::Lent(guard, _)) => return Ok((node, guard)),
+                other => drop(self.replace_worker(node, other)),
+            }
+        }
+        self.is_transaction_lost = true;
+        self.update_member_states(NodeSet::default());
+        Err(match self.members().is_lost() {
+            true => self.lost(),
+            false => QuorumError::TransactionLost { name: self.name().clone(), node: self.node_name(node) },
+        })
     }
 
     /// Repeats [`lend`](Self::lend) until the deadline, as long as `keeps_waiting` returns `true`. That function
@@ -102,10 +125,9 @@ where
     fn lend(&mut self, deadline: Deadline, mut fresh: NodeSet) -> Result<Lent<M>, NotLent> {
         let mut behind = NodeSet::default();
         while let Some(node) = self.home(fresh, behind) {
-            let keeps_transaction = self.open_transaction() == Some(node);
-            let is_fixed = keeps_transaction || self.quorum.home == Some(node);
+            let is_fixed = self.quorum.home == Some(node);
             let reads_server_info = !fresh.contains(node) && (!is_fixed || self.records[node].server_info.is_none());
-            let task = Task::Lend { reads_server_info, keeps_transaction };
+            let task = Task::Lend { reads_server_info, keeps_transaction: false };
             let (guard, server_info) = match self.ask(node, task, self.quorum.answer_within) {
                 Some(Reply::Lent(guard, server_info)) => (guard, server_info),
                 other => {
@@ -152,13 +174,12 @@ where
     /// Chooses the home among the members that are not in `behind`. Returns `None` if none of them is suitable, or if
     /// the lock is lost.
     ///
-    /// The first choice is the node on which the closure left a transaction open, then the configured home, and then
-    /// the first writable member. After those comes a member that is not in `fresh`, because it may have been promoted.
+    /// The first choice is the configured home, and then the first writable member. After those comes a member that is
+    /// not in `fresh`, because it may have been promoted.
     fn home(&self, fresh: NodeSet, behind: NodeSet) -> Option<usize> {
         let (rules, members) = (self.quorum.rules, self.members().current());
         let usable = rules.required.map_or(members, NodeSet::only) - behind;
-        let preferred =
-            [self.open_transaction(), self.quorum.home].into_iter().flatten().find(|node| usable.contains(*node));
+        let preferred = self.quorum.home.filter(|node| usable.contains(*node));
         let writable = usable.iter().find(|node| self.records[*node].is_writable());
         let read_only = usable.lowest().filter(|_| self.shared.lock.allows_read_only);
         preferred.or(writable).or((usable - fresh).lowest()).or(read_only).filter(|_| rules.is_enough(members))
@@ -202,6 +223,31 @@ where
         self.workers.stop(node);
         self.workers.spawn_if_missing(node);
         reason
+    }
+
+    /// Takes back the connection that a guard's closure has used. Unless the lock is lost, another closure may follow,
+    /// so this also looks for a transaction that raw SQL has left open. After a section's only closure, the release
+    /// does that instead.
+    pub(in crate::quorum) fn take_back_from_guard(&mut self, (node, mut guard): Lent<M>, has_panicked: bool) {
+        let continues_transaction = self.open_transaction() == Some(node);
+        // A transaction that a closure has begun before its panic is rolled back.
+        let may_be_raw = (continues_transaction || !has_panicked) && may_have_raw_transaction(&mut **guard);
+        self.take_back((node, guard), has_panicked);
+        if self.left_open.is_some() || !may_be_raw || self.members().is_lost() {
+            return;
+        }
+        let is_open = match self.ask(node, Task::FindRawTransaction, self.quorum.answer_within) {
+            Some(Reply::RawTransaction(is_open)) => is_open,
+            // The session can't tell us. Most closures leave no transaction open, and their guard must be able to move
+            // to another home. So assume a transaction only if the closure has started inside one.
+            Some(_) => continues_transaction,
+            None => {
+                self.replace_worker(node, None);
+                continues_transaction
+            }
+        };
+        let left_open = || NamedLockError::TransactionLeftOpen { name: self.name().clone(), depth: Some(0) };
+        self.left_open = is_open.then(|| (node, left_open()));
     }
 
     /// Gives the home's connection back to its worker, and records whether the closure left a transaction open.

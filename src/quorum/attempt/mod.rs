@@ -62,6 +62,9 @@ where
     /// Whether the latest closure left its connection marked as broken. `left_open` then keeps the guard on that node
     /// for no good reason, because no transaction can continue on the connection.
     is_home_broken: bool,
+    /// Whether the transaction of `left_open` can't continue. No closure may run after that, because its statements
+    /// would commit without the earlier ones.
+    is_transaction_lost: bool,
     /// The node and session that were last fit to be the home. Any other session has to catch up with their commits.
     last_home: Option<(usize, ConnectionId)>,
     /// The nodes whose connections a closure has used.
@@ -113,6 +116,7 @@ where
             is_ending: false,
             left_open: None,
             is_home_broken: false,
+            is_transaction_lost: false,
             last_home: None,
             used_homes: NodeSet::default(),
         }
@@ -395,8 +399,9 @@ where
             }
             Reply::Released { left_open } => {
                 // The release has the last word. `take_back` can't see a transaction that raw SQL has begun, and it may
-                // have stored an error merely because the connection was marked as broken.
-                let elsewhere = self.left_open.take().filter(|(open_on, _)| *open_on != node);
+                // have stored an error merely because the connection was marked as broken. But the release of a new
+                // session says nothing about a transaction that was lost with the old one.
+                let elsewhere = self.left_open.take().filter(|(on, _)| *on != node || self.is_transaction_lost);
                 self.left_open = left_open.filter(|_| self.is_ending).map(|error| (node, error)).or(elsewhere);
                 record.state = if self.is_ending { NodeState::Confirmed } else { NodeState::NotAsked };
                 Response::Done
@@ -406,7 +411,9 @@ where
                 self.workers.stop(node);
                 Response::Failed
             }
-            Reply::Lent(..) | Reply::CaughtUp | Reply::Described(_) => unreachable!("no order was to do that"),
+            Reply::Lent(..) | Reply::CaughtUp | Reply::RawTransaction(_) | Reply::Described(_) => {
+                unreachable!("no order was to do that")
+            }
         };
         self.protocol.on_response(node, response)
     }

@@ -1,0 +1,44 @@
+//! Finds out whether a transaction is open on the home, so that a guard never continues it on another session. A *raw*
+//! transaction is one that `BEGIN` has opened without Diesel's knowledge.
+
+use diesel::result::{Error, QueryResult};
+
+use crate::{
+    driver::{
+        Driver,
+        blocking::{Blocking, ready},
+        connection::AnyConnection,
+        status,
+    },
+    section::raw_transaction::{commit_unless_raw, read_state},
+};
+
+/// Returns `false` if the connection's hook has seen no statement that could begin a raw transaction. Does no I/O.
+pub(super) fn may_have_raw_transaction<C: AnyConnection>(conn: &mut C) -> bool {
+    Blocking::with_history(conn, |history| history.has_no_raw_transaction) != Some(true)
+}
+
+/// Asks the server whether a transaction is open that Diesel does not know about.
+///
+/// A session without autocommit, or one that chains its commits, is nearly always inside a transaction, even if it has
+/// nothing to commit. The result is `false` for such a session, because its guard could otherwise never change its
+/// home.
+pub(super) fn has_raw_transaction<C: AnyConnection>(conn: &mut C) -> QueryResult<bool> {
+    let state = ready(read_state::<Blocking, C>(conn)).map_err(|failed| failed.error)?;
+    if !state.autocommit || state.chains_commits || status::is_in_test_transaction(conn) {
+        return Ok(false);
+    }
+    // This only asks the server. It would commit in the sessions that we have just ruled out.
+    let is_open = !ready(commit_unless_raw::<Blocking, C>(conn, state)).map_err(|failed| failed.error)?;
+    Blocking::with_history(conn, |history| history.has_no_raw_transaction = !is_open);
+    Ok(is_open)
+}
+
+/// Fails unless a transaction of either kind is open. The session that began a transaction may have been replaced by
+/// one that has none.
+pub(super) fn require_transaction<C: AnyConnection>(conn: &mut C) -> QueryResult<()> {
+    match status::depth(conn) != Ok(0) || has_raw_transaction(conn)? {
+        true => Ok(()),
+        false => Err(Error::NotInTransaction),
+    }
+}
