@@ -5,6 +5,8 @@ use std::{
     time::Instant,
 };
 
+#[cfg(feature = "job")]
+use super::early_commit::Writes;
 use crate::name::{LockName, names::Names};
 
 #[derive(Default)]
@@ -20,23 +22,44 @@ pub(crate) struct History {
     pub(crate) first_refusal: Option<Instant>,
     /// The names that the application gave to running sections, each with the locks that the section holds instead.
     pub(crate) aliases: Vec<(LockName, Names)>,
+    /// What the closure of a job's `run_transaction` has written. This is `None` at any other time.
+    #[cfg(feature = "job")]
+    pub(crate) writes: Option<Writes>,
+}
+
+impl History {
+    /// Records one of the application's statements.
+    pub(super) fn record(&mut self, query: &dyn Display) {
+        if self.has_no_raw_transaction {
+            self.has_no_raw_transaction = !may_begin_transaction(query);
+        }
+        #[cfg(feature = "job")]
+        if let Some(writes) = &mut self.writes {
+            with_sql(query, |sql| writes.record(sql));
+        }
+    }
 }
 
 /// Returns `false` if `query` is certain not to begin a transaction in a session with autocommit.
-pub(super) fn may_begin_transaction(query: &dyn Display) -> bool {
-    /// Inspects the first piece of text, which is the SQL, and then fails so that the bound values are not formatted.
-    struct FirstPiece(bool);
+fn may_begin_transaction(query: &dyn Display) -> bool {
+    let mut may_begin = true;
+    with_sql(query, |sql| may_begin = !is_harmless(sql));
+    may_begin
+}
 
-    impl Write for FirstPiece {
+/// Passes the SQL of `query` to `inspect`, without the bound values.
+fn with_sql(query: &dyn Display, inspect: impl FnMut(&str)) {
+    /// Inspects the first piece of text, which is the SQL, and then fails so that the bound values are not formatted.
+    struct FirstPiece<F>(F);
+
+    impl<F: FnMut(&str)> Write for FirstPiece<F> {
         fn write_str(&mut self, sql: &str) -> fmt::Result {
-            self.0 = is_harmless(sql);
+            self.0(sql);
             Err(fmt::Error)
         }
     }
 
-    let mut is_harmless = FirstPiece(false);
-    let _ = write!(is_harmless, "{query}");
-    !is_harmless.0
+    let _ = write!(FirstPiece(inspect), "{query}");
 }
 
 /// Returns whether `sql` is a single query or change of rows. The triggers and stored functions that such a statement

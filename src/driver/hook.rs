@@ -8,11 +8,7 @@ use std::{any::Any, mem};
 
 use diesel::connection::{DynInstrumentation, Instrumentation, InstrumentationEvent};
 
-use super::{
-    abort_counts::AbortCounts,
-    connection::AnyConnection,
-    history::{History, may_begin_transaction},
-};
+use super::{abort_counts::AbortCounts, connection::AnyConnection, history::History};
 
 #[derive(Default)]
 pub(super) struct Hook {
@@ -31,8 +27,8 @@ impl Instrumentation for Hook {
         match event {
             InstrumentationEvent::StartQuery { query, .. } => {
                 let is_known = mem::take(&mut self.is_next_known);
-                if !is_known && self.history.has_no_raw_transaction {
-                    self.history.has_no_raw_transaction = !may_begin_transaction(&query);
+                if !is_known {
+                    self.history.record(&query);
                 }
             }
             InstrumentationEvent::BeginTransaction { .. }

@@ -35,6 +35,8 @@ pub(crate) mod cache;
 #[cfg(feature = "async")]
 pub(crate) mod close;
 pub(crate) mod connection;
+#[cfg(feature = "job")]
+pub(crate) mod early_commit;
 pub(crate) mod history;
 pub(crate) mod hook;
 #[cfg(feature = "async")]

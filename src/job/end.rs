@@ -6,7 +6,7 @@ use diesel::result::Error;
 use log::warn;
 
 use super::{
-    error::{JobError, given_up},
+    error::{COMMITTED_EARLY, JobError, given_up},
     error_text::{error_text, panic_text, storable_error},
     ledger,
     outcome::JobOutcome,
@@ -37,7 +37,11 @@ impl SingletonJob {
         D: Driver<C>,
         E: From<JobError> + Display,
     {
+        let has_committed_early = tracker.has_committed_early::<D, C>(conn);
         if section.value.is_err() || section.error.is_some() {
+            if has_committed_early {
+                warn!(target: TARGET, "job `{}` has failed, and {COMMITTED_EARLY}", self.name().escaped());
+            }
             tracker.roll_back_transaction::<D, C>(conn, section.error.as_ref()).await;
         }
         let value = match self.closure_result(section) {
@@ -53,6 +57,9 @@ impl SingletonJob {
             return Err(JobError::NotRecorded { job: self.name().clone(), source }.into());
         }
         self.copy_end_to_job_row::<D, C>(conn, started, None).await;
+        if has_committed_early {
+            return Err(JobError::CommittedEarly { job: self.name().clone() }.into());
+        }
         Ok(JobOutcome::Ran(value))
     }
 

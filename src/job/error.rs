@@ -20,6 +20,11 @@ const CREATE_LEDGER: &str = "select the right database; if the table is missing,
                              `migrations/00000000000002-namedlock_create_named_lock_ledger/up.sql` (in an empty \
                              ledger, every job and key is due)";
 
+pub(super) const COMMITTED_EARLY: &str = "a statement such as `TRUNCATE` or `ALTER TABLE` has committed its earlier writes, \
+                                          which a retry after a failure repeats: move that statement before the first \
+                                          write, replace `TRUNCATE` by `DELETE`, or make the work safe to repeat and \
+                                          call `run` instead of `run_transaction`";
+
 /// An error of a [`SingletonJob`](crate::job::SingletonJob). The message names the job, and says what happened and what
 /// to do.
 ///
@@ -27,6 +32,7 @@ const CREATE_LEDGER: &str = "select the right database; if the table is missing,
 /// |---|---|
 /// | **No** | [`InvalidInterval`](Self::InvalidInterval), [`InvalidRetryTime`](Self::InvalidRetryTime), [`InvalidKey`](Self::InvalidKey), [`NoLedger`](Self::NoLedger), [`Ledger`](Self::Ledger), [`InvalidOptions`](Self::InvalidOptions), [`OutdatedLedger`](Self::OutdatedLedger), [`OtherKeyRunning`](Self::OtherKeyRunning), [`OtherWorkRunning`](Self::OtherWorkRunning), [`TwoSchedules`](Self::TwoSchedules), [`GivenUp`](Self::GivenUp) |
 /// | **Yes**, but the run's result could not be recorded | [`NotRecorded`](Self::NotRecorded), [`CommitFailed`](Self::CommitFailed) |
+/// | **Yes**, and its success is recorded | [`CommittedEarly`](Self::CommittedEarly) |
 /// | It depends on the inner error | [`Lock`](Self::Lock) |
 ///
 /// You can use a job in a function that returns Diesel's error. Like a [`NamedLockError`], the `JobError` is then
@@ -187,6 +193,19 @@ pub enum JobError {
         r#source: Diesel,
     },
 
+    /// The closure of [`run_transaction`](super::SingletonJob::run_transaction) wrote rows, and then sent a statement
+    /// that commits, such as `TRUNCATE`. This run is complete and its success is recorded, so it is not repeated. But
+    /// if such a run fails or is killed after that statement, its retry repeats the committed writes. So correct the
+    /// closure as the message says.
+    ///
+    /// The crate does not notice a commit inside a procedure, or on a connection with your own `Instrumentation`.
+    #[error("job `{job}` has succeeded and is not repeated, but {COMMITTED_EARLY}", job = .job.escaped())]
+    #[non_exhaustive]
+    CommittedEarly {
+        /// The job.
+        job: LockName,
+    },
+
     /// A period, an offset or a limit of retries is invalid, or two options conflict. No I/O took place.
     #[error("job `{job}` has not run: {reason}", job = .job.escaped())]
     #[non_exhaustive]
@@ -292,9 +311,9 @@ pub enum JobError {
 }
 
 impl JobError {
-    /// Returns whether the closure has run, or may have run. This is true for [`NotRecorded`](Self::NotRecorded) and
-    /// [`CommitFailed`](Self::CommitFailed). For [`Lock`](Self::Lock), it is the result of
-    /// [`NamedLockError::work_ran`].
+    /// Returns whether the closure has run, or may have run. This is true for [`NotRecorded`](Self::NotRecorded),
+    /// [`CommitFailed`](Self::CommitFailed) and [`CommittedEarly`](Self::CommittedEarly). For [`Lock`](Self::Lock), it
+    /// is the result of [`NamedLockError::work_ran`].
     ///
     /// The result describes the call that created the error. If your closure passes on the error of a nested job or
     /// section, `work_ran` refers to the nested closure, and may be false even though your closure has run.
@@ -308,7 +327,7 @@ impl JobError {
     pub fn work_ran(&self) -> bool {
         match self {
             Self::Lock(error) => error.work_ran(),
-            _ => matches!(self, Self::NotRecorded { .. } | Self::CommitFailed { .. }),
+            _ => matches!(self, Self::NotRecorded { .. } | Self::CommitFailed { .. } | Self::CommittedEarly { .. }),
         }
     }
 

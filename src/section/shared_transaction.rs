@@ -10,7 +10,7 @@ use diesel::result::{DatabaseErrorKind, Error, QueryResult};
 
 use super::{queries::roll_back_raw_sql, tracker::LockTracker};
 use crate::{
-    driver::{Driver, retry::batch_with_retry, transaction::AUTOCOMMIT_OFF},
+    driver::{Driver, early_commit::Writes, retry::batch_with_retry, transaction::AUTOCOMMIT_OFF},
     error::NamedLockError,
     statement::session::AUTOCOMMIT_ON,
 };
@@ -29,7 +29,13 @@ impl LockTracker {
         if self.began_with_autocommit() {
             batch_with_retry::<D, C>(conn, AUTOCOMMIT_OFF).await?;
         }
+        D::with_history(conn, |history| history.writes = Some(Writes::None));
         D::set_in_transaction(conn)
+    }
+
+    /// Returns whether a statement of the closure has committed some of its writes. Does no I/O.
+    pub(crate) fn has_committed_early<D: Driver<C>, C>(&self, conn: &mut C) -> bool {
+        self.has_transaction() && D::with_history(conn, |history| history.writes) == Some(Some(Writes::CommittedEarly))
     }
 
     pub(crate) fn has_transaction(&self) -> bool {
@@ -90,6 +96,7 @@ impl LockTracker {
 
 /// Tells Diesel that no transaction is open, unless that would remove the mark of a broken connection.
 fn forget_transaction<D: Driver<C>, C>(conn: &mut C) {
+    D::with_history(conn, |history| history.writes = None);
     if D::depth(conn).is_ok() {
         D::set_no_transaction(conn);
     }

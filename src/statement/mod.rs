@@ -10,7 +10,7 @@
 //! `acquire` and `release` handle one lock, `several` handles a batch of locks, and `slots` handles permits. `holder`
 //! finds out who holds a lock, and `session` deals with the session itself. `state` adds the session's state to
 //! another query, and `transport` finds out how the session is connected. `backend` lets each statement work with both
-//! of Diesel's backends.
+//! of Diesel's backends. `tokens` splits the application's SQL into words.
 //!
 //! Some statements contain a comment of the form `/*M! … */`. MariaDB executes the text in such a comment and MySQL
 //! ignores it, so one statement can behave differently on the two servers.
@@ -26,6 +26,8 @@ pub(crate) mod session;
 pub(crate) mod several;
 pub(crate) mod slots;
 pub(crate) mod state;
+#[cfg(any(feature = "job", feature = "migrations"))]
+pub(crate) mod tokens;
 pub(crate) mod transport;
 
 use std::time::Duration;

@@ -5,7 +5,6 @@ mod batch;
 pub(super) mod marks;
 pub(super) mod outline;
 pub(super) mod settings;
-mod tokens;
 
 use diesel::{
     dsl::sql,

@@ -10,8 +10,10 @@ use diesel::{
 };
 use diesel_migrations::{EmbeddedMigrations, FileBasedMigrations};
 
-use super::tokens::{UNREADABLE, tokens};
-use crate::migration::step::Step;
+use crate::{
+    migration::step::Step,
+    statement::tokens::{UNREADABLE, tokens},
+};
 
 /// Facts about a file of SQL.
 #[derive(Debug, Clone, Copy, PartialEq)]

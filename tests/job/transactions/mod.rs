@@ -1,5 +1,6 @@
 //! Tests `run_transaction`, which commits a job's work together with the record of its success.
 
+mod early_commits;
 #[cfg(feature = "async")]
 mod nonblocking;
 

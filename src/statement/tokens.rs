@@ -3,10 +3,10 @@
 use std::iter;
 
 /// The last token of SQL whose meaning depends on the server, such as an executable comment or a backslash in a string.
-pub(super) const UNREADABLE: &str = "\\";
+pub(crate) const UNREADABLE: &str = "\\";
 
 /// Returns the words, the quoted strings and names, and each other character. Skips blanks and comments.
-pub(super) fn tokens(mut sql: &str) -> impl Iterator<Item = &str> {
+pub(crate) fn tokens(mut sql: &str) -> impl Iterator<Item = &str> {
     iter::from_fn(move || {
         sql = skip_comments(sql);
         let is_in_word = |character: char| character.is_alphanumeric() || character == '_';

@@ -1,0 +1,96 @@
+//! Tests `run_transaction` with a closure whose statements commit.
+
+use diesel::connection::SimpleConnection;
+use diesel_named_lock::job::{JobError, JobOutcome, SingletonJob};
+use testkit::backend::DbConnection;
+
+use super::{database_with_invoices, insert, invoices};
+use crate::database::{RAN, job};
+
+fn run(job: &SingletonJob, conn: &mut DbConnection, batches: &[&str]) -> Result<JobOutcome<()>, JobError> {
+    job.run_transaction(conn, |conn| Ok(batches.iter().try_for_each(|batch| conn.batch_execute(batch))?))
+}
+
+/// Returns whether `statement` commits an earlier write on this server.
+fn commits(statement: &str, conn: &mut DbConnection) -> bool {
+    let job = job("control");
+    conn.batch_execute(&format!("BEGIN; {}; {statement}; ROLLBACK", insert(&job))).unwrap();
+    invoices(&job, conn) == 1
+}
+
+#[test]
+fn a_statement_that_commits_earlier_writes_is_reported_and_the_run_is_not_repeated() {
+    let database = database_with_invoices();
+    let mut conn = database.connect();
+    conn.batch_execute("CREATE TABLE carts (id INT)").unwrap();
+    for statement in [
+        "TRUNCATE carts",
+        "-- Clean up.\n truncate table carts",
+        "ALTER TABLE carts COMMENT 'x'",
+        "CREATE TABLE IF NOT EXISTS carts (id INT)",
+        "DROP TABLE IF EXISTS missing",
+        "RENAME TABLE carts TO old, old TO carts",
+        "ANALYZE TABLE carts",
+        "OPTIMIZE TABLE carts",
+        "LOCK TABLES carts READ; UNLOCK TABLES",
+        "BEGIN",
+        "START TRANSACTION",
+        "COMMIT",
+    ] {
+        assert!(commits(statement, &mut conn), "{statement}");
+        for is_one_batch in [false, true] {
+            let job = job("early").once_for(1);
+            let batches = [&*insert(&job), statement, &*insert(&job)].map(String::from);
+            let batches = if is_one_batch { vec![batches.join("; ")] } else { batches.into() };
+            let error = run(&job, &mut conn, &Vec::from_iter(batches.iter().map(String::as_str))).unwrap_err();
+            assert!(matches!(error, JobError::CommittedEarly { .. }) && error.work_ran(), "{statement}: {error}");
+            assert!(matches!(run(&job, &mut conn, &[&insert(&job)]), Ok(JobOutcome::NotDue { .. })));
+            assert_eq!(invoices(&job, &mut database.connect()), 2);
+        }
+    }
+}
+
+#[test]
+fn statements_that_do_not_commit_are_accepted_after_a_write() {
+    let database = database_with_invoices();
+    let conn = &mut database.connect();
+    for statement in [
+        "CREATE TEMPORARY TABLE scratch (id INT); DROP TEMPORARY TABLE scratch",
+        "PREPARE s FROM 'DO 1'; DROP PREPARE s",
+        "DO '; TRUNCATE carts' /* ; COMMIT */",
+    ] {
+        assert!(!commits(statement, conn), "{statement}");
+        let job = job("harmless").once_for(1);
+        assert_eq!(run(&job, conn, &[&insert(&job), statement]).unwrap(), RAN);
+    }
+}
+
+#[test]
+fn each_remedy_of_the_error_makes_a_failed_run_safe_to_retry() {
+    let database = database_with_invoices();
+    let mut conn = database.connect();
+    conn.batch_execute("CREATE TABLE carts (id INT)").unwrap();
+    for work in ["TRUNCATE carts; {insert}", "{insert}; DELETE FROM carts"] {
+        let job = job("remedy").once_for(1);
+        let work = work.replace("{insert}", &insert(&job));
+        run(&job, &mut conn, &[&work, "DELETE FROM missing"]).unwrap_err();
+        assert_eq!(run(&job, &mut conn, &[&work]).unwrap(), RAN);
+        assert_eq!(invoices(&job, &mut conn), 1);
+    }
+}
+
+#[cfg(feature = "async")]
+#[tokio::test]
+async fn an_early_commit_is_reported_on_an_async_connection() {
+    use diesel_async::{RunQueryDsl, SimpleAsyncConnection};
+    use diesel_named_lock::nonblocking;
+
+    let (database, job) = (database_with_invoices(), job("early").once_for(1));
+    let mut conn = testkit::nonblocking::polling::connect_to(&database.tcp_url()).await;
+    let (insert, job) = (insert(&job), nonblocking::job::SingletonJob::from(job));
+    let result = job.run_transaction(&mut conn, async |conn| {
+        diesel::sql_query(&insert).execute(conn).await?;
+        Ok(conn.batch_execute("TRUNCATE invoices").await?)
+    });
+    assert!(matches!(result.await, Err(JobError::CommittedEarly { .. })));
+}
