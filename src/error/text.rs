@@ -79,7 +79,8 @@ pub(crate) fn open_transaction(name: &LockName, depth: u32) -> String {
         "section on named lock `{name}` refused inside a transaction (depth {depth}), whose view of the data may be older \
          than the lock: lock before the transaction begins, as `with_named_lock_transaction` does (a lock on a second \
          connection would still lose updates); take several locks with `NamedLock::all_of`; if an outer section holds the \
-         lock, use `reentrant()`; in a test, replace `test_transaction` by `begin_test_transaction` on a new connection"
+         lock, use `reentrant()`; in a job's `run_transaction`, put the section around that call; in a test, replace \
+         `test_transaction` by `begin_test_transaction` on a new connection"
     )
 }
 

@@ -63,7 +63,8 @@ pub enum FenceError {
     /// A token was requested inside a transaction. This is refused because a rollback would cause the same token to be
     /// issued again. That includes a transaction that [raw SQL](crate::docs::transactions#raw-sql) has begun.
     #[error(
-        "no fencing token for named lock `{name}` inside a transaction: get the token first, then begin the transaction",
+        "no fencing token for named lock `{name}` inside a transaction: get the token first, then begin the transaction; \
+         in a job, call `run` instead of `run_transaction`",
         name = .name.escaped()
     )]
     #[non_exhaustive]

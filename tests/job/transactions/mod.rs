@@ -11,7 +11,7 @@ use std::{
 
 use diesel::{connection::SimpleConnection, prelude::*, result::Error, sql_query};
 use diesel_named_lock::{
-    NamedLockError,
+    NamedLockError, NamedLockExt,
     job::{JobError, JobOutcome, JobState, SingletonJob},
 };
 use testkit::{
@@ -257,4 +257,17 @@ fn it_takes_no_more_round_trips_than_run_around_a_transaction() {
             assert!(together <= by_hand, "{together} > {by_hand}: {job:?}");
         }
     }
+}
+
+#[test]
+fn work_that_needs_another_lock_is_refused_until_that_section_surrounds_the_job() {
+    let (database, job, room) = (database_with_invoices(), job("room").once_for(1), unique_name("room"));
+    let mut conn = database.connect();
+    let inside = job.run_transaction(&mut conn, |conn| {
+        write_invoice(&job, conn)?;
+        conn.with_named_lock(&room, PATIENCE, |conn| write_invoice(&job, conn))
+    });
+    assert!(inside.unwrap_err().to_string().contains("put the section around that call"));
+    assert_eq!(conn.with_named_lock(&room, PATIENCE, |conn| write_two_invoices(&job, conn)).unwrap(), RAN);
+    assert!(assert_retry_is_safe(&job, &mut database.connect()));
 }
