@@ -163,9 +163,8 @@ impl<C: AnyConnection> Driver<C> for Blocking {
         status::aborts(conn)
     }
 
-    fn abort_count(conn: &mut C) -> u64 {
-        let aborts = status::aborts(conn);
-        aborts.certain + aborts.possible + u64::from(status::requires_rollback(conn))
+    fn requires_rollback(conn: &mut C) -> bool {
+        status::requires_rollback(conn)
     }
 
     fn mark_broken(conn: &mut C) {

@@ -194,10 +194,9 @@ pub(crate) trait Driver<C> {
         AbortCounts::default()
     }
 
-    /// Returns a number that grows whenever an error may have rolled back the open transaction, or has left a
-    /// savepoint's writes in it.
-    fn abort_count(_conn: &mut C) -> u64 {
-        0
+    /// Returns whether Diesel has flagged the open transaction, after a deadlock or a failed rollback to a savepoint.
+    fn requires_rollback(_conn: &mut C) -> bool {
+        false
     }
 
     /// Marks the connection as broken, so that a pool closes it at check-in. This method does no I/O, and no later

@@ -182,8 +182,8 @@ impl<C: AnyConnection, H: Handle<Conn = C>> Driver<H> for Nonblocking {
         status::aborts(handle.conn())
     }
 
-    fn abort_count(handle: &mut H) -> u64 {
-        status::aborts(handle.conn()).certain + u64::from(status::requires_rollback(handle.conn()))
+    fn requires_rollback(handle: &mut H) -> bool {
+        status::requires_rollback(handle.conn())
     }
 
     fn mark_broken(handle: &mut H) {

@@ -126,9 +126,8 @@ impl SingletonJob {
     ///
     /// The guarantee covers what a rollback can undo. It does not cover other connections or systems, MyISAM tables, or
     /// the writes before a statement that commits, such as `TRUNCATE` or `ALTER TABLE`. Some errors roll back the whole
-    /// transaction. If `work` ignores a deadlock, the run fails and stores nothing. But the crate can't recognise
-    /// MariaDB's error 1020, or a lock wait timeout under `innodb_rollback_on_timeout`, so `work` must return those.
-    /// With your own `Instrumentation`, that also applies to a deadlock in `batch_execute`.
+    /// transaction. If `work` ignores such an error, for example a deadlock, the run fails and stores nothing, [unless
+    /// the crate misses the error](crate::docs::transactions#what-is-written-after-an-error).
     ///
     /// The call takes no more round trips than `run` with `conn.transaction` inside. While `work` runs, the session's
     /// `autocommit` is off.

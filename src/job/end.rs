@@ -71,7 +71,7 @@ impl SingletonJob {
         started: &Started,
     ) -> Result<(), JobError> {
         let rows = self.ended_rows(started);
-        let committed = match tracker.check_transaction::<D, C>(conn) {
+        let committed = match tracker.check_transaction::<D, C>(conn).await {
             Ok(()) => ledger::commit_success::<D, C>(conn, rows).await,
             refused => refused,
         };

@@ -179,7 +179,7 @@ pub enum JobError {
     /// attempt, so the job's options for retries apply.
     ///
     /// For example, this error occurs if the connection breaks during the commit, if a cluster rejects the commit, or
-    /// if the closure has ignored a deadlock.
+    /// if the closure has ignored an error that ends the transaction, such as a deadlock.
     #[error(
         "job `{job}` has run, but its commit failed or was not confirmed: {source}; call the job again, which repeats \
          the work only if it was not stored",

@@ -8,9 +8,11 @@
 
 use diesel::result::{DatabaseErrorKind, Error, QueryResult};
 
-use super::{queries::roll_back_raw_sql, tracker::LockTracker};
+use super::{ignored_errors::has_aborted, queries::roll_back_raw_sql, tracker::LockTracker};
 use crate::{
-    driver::{Driver, early_commit::Writes, retry::batch_with_retry, transaction::AUTOCOMMIT_OFF},
+    driver::{
+        Driver, abort_counts::AbortCounts, early_commit::Writes, retry::batch_with_retry, transaction::AUTOCOMMIT_OFF,
+    },
     error::NamedLockError,
     statement::session::AUTOCOMMIT_ON,
 };
@@ -18,14 +20,14 @@ use crate::{
 /// The state of an open shared transaction.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct SharedTransaction {
-    /// The result of [`Driver::abort_count`] when the transaction began.
-    earlier_aborts: u64,
+    /// The result of [`Driver::aborts`] when the transaction began.
+    earlier_aborts: AbortCounts,
 }
 
 impl LockTracker {
     /// Begins the transaction. Even if this fails, the caller must end the transaction before the release.
     pub(crate) async fn begin_transaction<D: Driver<C>, C>(&mut self, conn: &mut C) -> QueryResult<()> {
-        self.transaction = Some(SharedTransaction { earlier_aborts: D::abort_count(conn) });
+        self.transaction = Some(SharedTransaction { earlier_aborts: D::aborts(conn) });
         if self.began_with_autocommit() {
             batch_with_retry::<D, C>(conn, AUTOCOMMIT_OFF).await?;
         }
@@ -42,10 +44,11 @@ impl LockTracker {
         self.transaction.is_some()
     }
 
-    /// Returns an error if the transaction must not be committed, although the closure has succeeded. Does no I/O.
-    pub(crate) fn check_transaction<D: Driver<C>, C>(&self, conn: &mut C) -> QueryResult<()> {
+    /// Returns an error if the transaction must not be committed, although the closure has succeeded.
+    pub(crate) async fn check_transaction<D: Driver<C>, C>(&self, conn: &mut C) -> QueryResult<()> {
         D::depth(conn)?;
-        if self.transaction.is_some_and(|transaction| D::abort_count(conn) > transaction.earlier_aborts) {
+        let Some(transaction) = self.transaction else { return Ok(()) };
+        if D::requires_rollback(conn) || has_aborted::<D, C>(conn, transaction.earlier_aborts).await {
             let message = "the closure ignored a deadlock, another error that ends a transaction, or a failed \
                            rollback, so all its writes were rolled back";
             return Err(Error::DatabaseError(DatabaseErrorKind::SerializationFailure, Box::new(message.to_owned())));

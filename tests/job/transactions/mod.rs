@@ -15,8 +15,14 @@ use diesel_named_lock::{
     job::{JobError, JobOutcome, JobState, SingletonJob},
 };
 use testkit::{
-    backend::DbConnection, common::*, deadlock::Deadlock, hooks::before_statement, interrupting::InterruptingProxy,
-    round_trips::warm_up, statement_failures::statement_failures,
+    backend::DbConnection,
+    common::*,
+    conflicts::{self, Conflict},
+    deadlock::Deadlock,
+    hooks::before_statement,
+    interrupting::InterruptingProxy,
+    round_trips::warm_up,
+    statement_failures::statement_failures,
 };
 
 use crate::{cost::count_round_trips, cutting::CuttingProxy, database::*};
@@ -183,6 +189,39 @@ fn nothing_is_stored_if_the_closure_ignores_a_deadlock() {
         assert!(matches!(&result, Err(error @ JobError::CommitFailed { .. }) if error.work_ran()), "{result:?}");
         assert!(matches!(database.status(&job).state, JobState::Failed { .. }));
         assert!(!deadlock.is_first_write_stored() && !assert_retry_is_safe(&job, &mut conn));
+    }
+}
+
+#[test]
+fn nothing_is_stored_if_the_closure_ignores_an_outdated_snapshot() {
+    if !conflicts::has_snapshot_isolation() {
+        return;
+    }
+    let (database, job) = (database_with_invoices(), job("snapshot").once_for(1));
+    let (mut conflict, mut conn) = (Conflict::on(server()), database.connect());
+    conn.batch_execute(conflicts::SNAPSHOT_ISOLATION).unwrap();
+    let result = job.run_transaction(&mut conn, |conn| {
+        conn.batch_execute(&conflict.first_write())?;
+        conflict.outdate_snapshot();
+        conn.batch_execute(&conflict.losing_write()).unwrap_err();
+        write_invoice(&job, conn)
+    });
+    assert!(matches!(result, Err(JobError::CommitFailed { .. })), "{result:?}");
+    assert!(!conflict.is_first_write_stored() && !assert_retry_is_safe(&job, &mut conn));
+}
+
+#[test]
+fn an_ignored_timeout_fails_the_run_only_if_it_rolls_the_transaction_back() {
+    for (server, is_stored) in [(server(), true), (&conflicts::server_that_rolls_back_on_timeout(), false)] {
+        let (mut conflict, mut conn) = (Conflict::on(server), testkit::clusters::connect_to(server));
+        let database = unique_name("timeout");
+        conn.batch_execute(&format!("CREATE DATABASE {database}; USE {database};\n{UP}{UPGRADE}")).unwrap();
+        let result = job("timeout").once_for(1).run_transaction(&mut conn, |conn| {
+            conn.batch_execute(&format!("{}; {}", conflicts::SHORTEST_LOCK_WAIT, conflict.first_write()))?;
+            conflict.lock_second_row();
+            Ok::<_, JobError>(conn.batch_execute(&conflict.losing_write()).unwrap_err())
+        });
+        assert_eq!((result.is_ok(), conflict.is_first_write_stored()), (is_stored, is_stored), "{result:?}");
     }
 }
 
