@@ -16,7 +16,7 @@ use super::{
     },
 };
 use crate::{
-    driver::Driver,
+    driver::{Driver, retry::query_with_retry},
     lock::NamedLock,
     name::{LockName, slots::Slots},
     section::{
@@ -24,6 +24,7 @@ use crate::{
         queries::{describe_session, holds_lock, who_am_i, who_holds},
     },
     session::{ConnectionId, SessionInfo},
+    statement::session::KillWouldCommit,
 };
 
 pub(crate) async fn named_locks<D: Driver<C>, C>(conn: &mut C) -> Result<NamedLocks, OperatorError> {
@@ -88,7 +89,7 @@ pub(crate) async fn kill_holder<D: Driver<C>, C>(
         let connection_id = who_am_i::<D, C>(conn).await?;
         return Err(OperatorError::HeldHere { name: name.clone(), connection_id });
     }
-    if sql::kill_would_commit::<D, C>(conn).await? {
+    if query_with_retry::<D, C, _>(conn, &KillWouldCommit).await? {
         let needs_kill = who_holds::<D, C>(conn, name).await?.holder == Some(session);
         return if needs_kill { Err(OperatorError::InTransaction { name: name.clone() }) } else { Ok(false) };
     }

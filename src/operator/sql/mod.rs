@@ -65,24 +65,6 @@ where
     }
 }
 
-/// Returns whether the session has an open transaction on a Galera node, which commits it before it executes a `KILL`.
-/// Unlike Diesel, the server also knows of a transaction that raw SQL has begun.
-pub(crate) async fn kill_would_commit<D: Driver<C>, C>(conn: &mut C) -> QueryResult<bool> {
-    // Only MariaDB reads `/*M! */`. Naming `@@wsrep_on` would fail on a MariaDB that was built without Galera.
-    const QUERY: &str = "SELECT CAST(/*M! COUNT(*) * @@in_transaction + */ 0 AS SIGNED) AS commits \
-        /*M! FROM information_schema.SESSION_VARIABLES WHERE VARIABLE_NAME = 'WSREP_ON' AND VARIABLE_VALUE = 'ON' */ \
-        LIMIT 1";
-
-    #[derive(QueryableByName)]
-    struct Row {
-        #[diesel(sql_type = BigInt)]
-        commits: i64,
-    }
-
-    let mut rows = query_rows::<D, C, Row>(conn, QUERY).await.map_err(|failed| failed.error)?;
-    Ok(rows.pop().ok_or(Error::NotFound)?.commits != 0)
-}
-
 /// A privilege that an operator needs.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Privilege {
