@@ -92,57 +92,31 @@ fn an_env_file_expands_variables_as_a_shell_does() {
         "\"$DB_NAME\"'$DB_NAME'\\$a # it's a comment",
         "${DB_NAME:?is required}$SHELL",
     ] {
-        // dotenvy finds no database in this URL, so the program does not compare its own reading with dotenvy's.
-        let url = format!("mysql://localhost/${{UNSET:-test}}?socket=/none/{value}");
-        let content = format!("EMPTY=\nexport DB_NAME=shop\nDATABASE_URL={url}\n");
+        let content = format!("EMPTY=\nexport DB_NAME=shop\nDATABASE_URL=mysql://localhost?socket=/none/{value}\n");
         let socket = finish(shell(&format!("{content}printf %s ${{DATABASE_URL#*=}}"))).stdout;
         assert_one_message(&log_in("", "--env-file", content).stderr, &format!("the server at {socket}: "));
     }
 }
 
 #[test]
-fn an_env_file_is_refused_if_dotenvy_would_reach_another_server_or_database() {
-    let port = port(server());
-    let url = |port: &str, database: &str| format!("DATABASE_URL=mysql://root@127.0.0.1:{port}/{database}");
-    let (by_variable, plain) = (url("${DB_PORT}", "test"), url(&port.to_string(), "test"));
-    for (content, of_dotenvy) in [
-        (format!("DB_PORT=1\nDB_PORT={port}\n{by_variable}"), Some("127.0.0.1:1/test")),
-        (format!("DB_PORT=$UNSET\nDB_PORT={port}\n{by_variable}"), Some("127.0.0.1:3306/test")),
-        (format!("BASE=1\nBASE={port}\nDB_PORT=$BASE\n{by_variable}"), Some("127.0.0.1:1/test")),
-        (url(&format!("${{UNSET:-{port}}}"), "test"), Some("127.0.0.1:3306/test")),
-        (format!("DB=shop\nDB_NAME=test\n{}", url(&port.to_string(), "$DB_NAME")), Some("/shop_NAME")),
-        (format!("DB_PORT={port}\nDB_PORT={port}\n{by_variable}"), None),
-        (format!("DB_PORT={port}\n{by_variable}\nDB_PORT=1"), None),
-        (format!("OTHER=1\nOTHER=2\nDB_PORT={port}\n{by_variable}"), None),
-        // With dotenvy, an application could not use these URLs, so it must read the file in another way.
-        (format!("DB_NAME=test\n{}", url(&port.to_string(), "$DB_NAME")), None),
-        (url(&format!("${{UNSET:-{port}}}"), "${UNSET:-test}"), None),
-        (plain.replace("127.0.0.1", "${UNSET:-127.0.0.1}"), None),
-        (plain.replace("root", "${UNSET:-root}"), None),
+fn a_repeated_variable_in_an_env_file_is_refused_only_if_diesel_gets_another_url() {
+    let (port, url) = (port(server()), "DATABASE_URL=mysql://root@127.0.0.1:${DB_PORT}/test");
+    for (content, is_refused) in [
+        (format!("DB_PORT=1\nDB_PORT={port}\n\n{url}"), true),
+        (format!("DB_PORT=$UNSET\nDB_PORT={port}\n# note\n{url}"), true),
+        (format!("BASE=1\nBASE={port}\nDB_PORT=$BASE\n{url}"), true),
+        (format!("DB_PORT={port}\nDB_PORT={port}\n{url}"), false),
+        (format!("DB_PORT={port}\n{url}\nDB_PORT=1"), false),
+        (format!("OTHER=1\nOTHER=2\nDB_PORT={port}\n{url}"), false),
     ] {
-        let ended = log_in("", "--env-file", &content);
-        let Some(of_dotenvy) = of_dotenvy else {
-            assert_eq!((&*ended.stdout, &*ended.stderr), ("`x` is free\n", ""), "{content}");
-            continue;
-        };
-        assert!(ended.status == 64 && !ended.stderr.contains("root"), "{content}: {ended:?}");
-        assert_one_message(&ended.stderr, &format!("127.0.0.1:{port}/test"));
-        assert_one_message(&ended.stderr, of_dotenvy);
-    }
-}
-
-#[test]
-fn an_env_file_is_refused_if_the_environment_names_another_server_or_database() {
-    let url = format!("mysql://root@127.0.0.1:{}/test", port(server()));
-    let with_variable = |variable: &str| log_in(variable, "--env-file", format!("DATABASE_URL={url}"));
-    for other in ["mysql://app:secret@127.0.0.1:1/test", &url.replace("/test", "/other")] {
-        let refused = with_variable(other);
-        assert!(refused.status == 64 && !refused.stderr.contains("secret"), "{refused:?}");
-        assert_one_message(&refused.stderr, "env -u DATABASE_URL");
-    }
-    for harmless in [&url.replace("root@127.0.0.1", "app:secret@localhost"), "postgres://127.0.0.1:1/other"] {
-        let free = with_variable(harmless);
-        assert_eq!((&*free.stdout, &*free.stderr), ("`x` is free\n", ""), "{harmless}");
+        let free = log_in("", "--env-file", &content);
+        if is_refused {
+            assert_eq!(free.status, 64, "{content}");
+            assert_one_message(&free.stderr, ": line 4: DATABASE_URL depends on a variable that is set more than once");
+            assert!(!free.stderr.contains("root"), "{}", free.stderr);
+        } else {
+            assert_eq!((free.status, &*free.stdout, &*free.stderr), (1, "`x` is free\n", ""), "{content}");
+        }
     }
 }
 

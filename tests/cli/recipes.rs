@@ -254,8 +254,7 @@ fn the_line_that_makes_up_for_a_period_passes_that_period_to_the_command_once() 
     let database = database();
     init(&database, &[]);
     fs::write(folder.path().join(".env"), format!("DATABASE_URL={}\n", database.url)).unwrap();
-    let line = format!("env -u DATABASE_URL named-lock run --env-file {arguments}")
-        .replace(" report ", &format!(" {} ", database.name));
+    let line = format!("named-lock run --env-file {arguments}").replace(" report ", &format!(" {} ", database.name));
     let period = "2027-01-01T02:00:00Z";
 
     let run = |line: &str| {

@@ -51,7 +51,7 @@ fn each_kind_of_file_is_read_with_common_encodings_and_line_endings() {
     for (url, option, text) in [
         (&*url_of(&user, tcp), "--password-file", format!("{NON_ASCII_PASSWORD}\n")),
         ("", "--defaults-file", options),
-        ("", "--env-file", variables),
+        ("mysql://127.0.0.1:1", "--env-file", variables),
     ] {
         let windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
         for content in [
@@ -99,7 +99,7 @@ fn a_value_that_is_not_utf8_is_refused_only_if_it_is_needed() {
 #[test]
 fn an_invalid_line_of_an_env_file_is_refused_if_the_url_depends_on_it() {
     let url = format!("DATABASE_URL={}", server().tcp_url().replace(&port(server()).to_string(), "${DB_PORT:-1}"));
-    let valid = format!("DB_PORT={}\n{}", port(server()), url.replace(":-1", ""));
+    let valid = format!("DB_PORT={}\n{url}", port(server()));
     for invalid in [
         "DB_PORT=3307 ; secret",
         "DB_PORT='secret",

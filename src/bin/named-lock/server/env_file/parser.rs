@@ -17,14 +17,13 @@ const URL: &str = "DATABASE_URL";
 /// `DATABASE_URL` depends on the variable.
 pub type Value = Result<String, String>;
 
-/// The rules by which variables are expanded.
+/// The rule for a variable that a file sets more than once.
 #[derive(PartialEq)]
-pub enum Dialect {
-    /// The rules of a shell, and of this program.
-    Shell,
-    /// The rules of dotenvy. The first value of a variable wins, an unset variable is empty, there are no defaults, and
-    /// a name without braces ends at an underscore.
-    Dotenvy,
+pub enum Repeated {
+    /// The rule of dotenvy.
+    FirstWins,
+    /// The rule of a shell.
+    LastWins,
 }
 
 /// A parser for `.env` files. Its parsing methods return `None` on a syntax error.
@@ -33,7 +32,7 @@ pub struct Parser<'a> {
     variables: HashMap<&'a str, Value>,
     /// The variables that an invalid line sets, with the number of that line.
     invalid: HashMap<&'a str, usize>,
-    dialect: Dialect,
+    repeated: Repeated,
     substituted_bytes: usize,
     depth: usize,
     /// The limit that the file has exceeded. Unlike a syntax error, this ends the parsing.
@@ -41,9 +40,9 @@ pub struct Parser<'a> {
 }
 
 impl<'a> Parser<'a> {
-    pub fn new(text: &'a str, dialect: Dialect) -> Self {
+    pub fn new(text: &'a str, repeated: Repeated) -> Self {
         let (variables, invalid) = Default::default();
-        Self { rest: text, variables, invalid, dialect, substituted_bytes: 0, depth: 0, exceeded: None }
+        Self { rest: text, variables, invalid, repeated, substituted_bytes: 0, depth: 0, exceeded: None }
     }
 
     /// Parses the whole file. Returns each value of `DATABASE_URL` that is not empty, with its line number. Fails if
@@ -77,7 +76,7 @@ impl<'a> Parser<'a> {
             value = Err(format!("depends on line {number}, which {NOT_UTF8}"));
         }
         let url = (name == URL && value.as_deref() != Ok("")).then(|| value.clone());
-        if self.dialect == Dialect::Shell || !self.variables.contains_key(name) {
+        if self.repeated == Repeated::LastWins || !self.variables.contains_key(name) {
             self.variables.insert(name, value);
         }
         url
@@ -136,7 +135,7 @@ impl<'a> Parser<'a> {
         }
         self.exceeded.is_none().then_some(())?;
         self.depth += 1;
-        let value = if self.dialect == Dialect::Shell { self.expand() } else { self.expand_as_dotenvy() };
+        let value = self.expand();
         self.depth -= 1;
         value.inspect(|(Ok(text) | Err(text))| self.substituted_bytes += text.len())
     }
@@ -155,17 +154,6 @@ impl<'a> Parser<'a> {
             self.take_while(|c| c != '}' && c != '\n');
         }
         self.eat("}").then(|| value.unwrap_or_else(|| unset(name)))
-    }
-
-    fn expand_as_dotenvy(&mut self) -> Option<Value> {
-        if self.eat("{") {
-            let name = self.take_while(|c| c != '}' && c != '\n');
-            return self.eat("}").then(|| self.look_up(name).unwrap_or(Ok(String::new())));
-        }
-        let name = self.take_while(char::is_alphanumeric);
-        // If `DB` is not set, dotenvy reads `$DB_HOST` as `_HOST`. No application can work with such a value.
-        let if_unset = if self.rest.starts_with('_') { unset(name) } else { Ok(String::new()) };
-        Some(self.look_up(name).unwrap_or(if_unset))
     }
 
     fn unbraced(&self, name: &str) -> Value {
