@@ -107,6 +107,18 @@ fn a_failure_is_retried_after_the_backoff_and_up_to_the_maximum() {
 }
 
 #[test]
+fn a_success_after_the_lock_was_lost_announces_the_retry() {
+    let job = Job::new();
+    let mut lost = job.start_running("--once-per 1d --on-loss nothing");
+    kill(holder(&job.0.name).unwrap());
+    lost.close_input();
+    assert_eq!(lost.status(), 76);
+    let stderr = lost.finish().stderr;
+    assert!(stderr.contains("the job may run again") && stderr.contains("#recording-a-success-by-hand"), "{stderr}");
+    job.assert_run("--once-per 1d echo again", 0, "again");
+}
+
+#[test]
 fn each_outcome_of_a_run_is_listed_with_host_and_exit_status() {
     let (job, keys) = (Job::new(), ["state", "exit_status", "failures"]);
     job.assert_run("--once-per 1d -c 'exit 3'", 3, "");

@@ -277,7 +277,7 @@ impl Attempt<'_> {
     async fn conclude(self, mut conn: AsyncMysqlConnection, result: Result<(), Failure>) -> Result<u8, NotRun> {
         let name = self.options.name();
         if let Some(command_outcome) = self.command_outcome {
-            return Ok(report(command_outcome, result, name));
+            return Ok(report(command_outcome, result, self.options));
         }
         Err(match result {
             Err(failure) if failure.status == exit_status::NOT_ACQUIRED => match self.options.job.once_for {
@@ -329,9 +329,12 @@ impl Attempt<'_> {
     }
 }
 
+const RETRY_AFTER_LOSS: &str = "; the job may run again, unless you follow docs/jobs.md#recording-a-success-by-hand in \
+                                diesel-named-lock";
+
 /// Prints any error that occurred while running the command or releasing the lock, and returns the program's exit
 /// status.
-fn report(command_outcome: CommandOutcome, released: Result<(), Failure>, name: &LockName) -> u8 {
+fn report(command_outcome: CommandOutcome, released: Result<(), Failure>, options: &RunOptions) -> u8 {
     let status = command_outcome.status.unwrap_or_else(Failure::report);
     match released {
         Ok(()) if !command_outcome.is_lost => status,
@@ -340,10 +343,12 @@ fn report(command_outcome: CommandOutcome, released: Result<(), Failure>, name: 
         }
         // The lock was lost. Use our own message, because the library's message may contain an internal lock name, such
         // as a slot of the shared lock or a hash.
-        _ => report_loss(
-            &format!("named lock `{name}` was lost: the command has run, but another one may have overlapped with it"),
-            status,
-        ),
+        _ => {
+            let name = options.name();
+            let retry = if status == 0 && options.job.is_given() { RETRY_AFTER_LOSS } else { "" };
+            let overlap = "the command has run, but another one may have overlapped with it";
+            report_loss(&format!("named lock `{name}` was lost: {overlap}{retry}"), status)
+        }
     }
 }
 
