@@ -10,7 +10,7 @@ use crate::{
         connection::AnyConnection,
         status,
     },
-    section::raw_transaction::{commit_unless_raw, read_state},
+    section::raw_transaction::{is_open, read_state},
 };
 
 /// Returns `false` if the connection's hook has seen no statement that could begin a raw transaction. Does no I/O.
@@ -28,8 +28,7 @@ pub(super) fn has_raw_transaction<C: AnyConnection>(conn: &mut C) -> QueryResult
     if !state.autocommit || state.chains_commits || status::is_in_test_transaction(conn) {
         return Ok(false);
     }
-    // This only asks the server. It would commit in the sessions that we have just ruled out.
-    let is_open = !ready(commit_unless_raw::<Blocking, C>(conn, state)).map_err(|failed| failed.error)?;
+    let is_open = ready(is_open::<Blocking, C>(conn, state))?;
     Blocking::with_history(conn, |history| history.has_no_raw_transaction = !is_open);
     Ok(is_open)
 }

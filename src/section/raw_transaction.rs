@@ -42,7 +42,7 @@ fn is_ruled_out<D: Driver<C>, C>(conn: &mut C, state: SessionState) -> bool {
 }
 
 /// Returns whether a transaction is open, given the `state` that the last query has returned.
-pub(super) async fn is_open<D: Driver<C>, C>(conn: &mut C, state: SessionState) -> QueryResult<bool> {
+pub(crate) async fn is_open<D: Driver<C>, C>(conn: &mut C, state: SessionState) -> QueryResult<bool> {
     match state.in_transaction {
         Some(is_open) => Ok(is_open),
         None if is_ruled_out::<D, C>(conn, state) => Ok(false),
