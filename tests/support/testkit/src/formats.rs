@@ -9,7 +9,7 @@ use crate::database::{Database, database};
 pub const FIRST_RELEASE: &str = "491ff8d";
 /// The releases whose tables need an upgrade.
 pub const RELEASES: [&str; 2] = [FIRST_RELEASE, "915f84b"];
-pub const ALL_RELEASES: [&str; 4] = [FIRST_RELEASE, "915f84b", "54a3d8e", "82727cb"];
+pub const ALL_RELEASES: [&str; 5] = [FIRST_RELEASE, "915f84b", "54a3d8e", "82727cb", "3dce7fb"];
 
 pub fn migrations_of(release: &str) -> FileBasedMigrations {
     FileBasedMigrations::from_path(format!("{}/../../formats/{release}", env!("CARGO_MANIFEST_DIR")))

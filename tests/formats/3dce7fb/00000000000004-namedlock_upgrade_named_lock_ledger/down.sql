@@ -1,0 +1,2 @@
+-- The columns stay: older releases ignore them.
+DO 0;
