@@ -147,7 +147,8 @@ impl SingletonJob {
     /// # Errors
     ///
     /// Returns the errors of [`run`](Self::run), but [`JobError::CommitFailed`] instead of
-    /// [`NotRecorded`](JobError::NotRecorded). If the job has a ledger, it is safe to call it again after any error.
+    /// [`NotRecorded`](JobError::NotRecorded). Returns [`JobError::CommittedEarly`] if `work` has committed some of its
+    /// writes. Unless `work` does that, it is safe to call a job with a ledger again after any error.
     pub fn run_transaction<C, T, E, F>(&self, conn: &mut C, work: F) -> Result<JobOutcome<T>, E>
     where
         C: AnyConnection,

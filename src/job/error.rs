@@ -198,7 +198,8 @@ pub enum JobError {
     /// if such a run fails or is killed after that statement, its retry repeats the committed writes. So correct the
     /// closure as the message says.
     ///
-    /// The crate does not notice a commit inside a procedure, or on a connection with your own `Instrumentation`.
+    /// The crate reads only the first words of each statement, so it can miss a commit, for example inside a procedure.
+    /// It notices none on a connection with your own `Instrumentation`.
     #[error("job `{job}` has succeeded and is not repeated, but {COMMITTED_EARLY}", job = .job.escaped())]
     #[non_exhaustive]
     CommittedEarly {

@@ -11,7 +11,8 @@ use diesel::result::{DatabaseErrorKind, Error, QueryResult};
 use super::{ignored_errors::has_aborted, queries::roll_back_raw_sql, tracker::LockTracker};
 use crate::{
     driver::{
-        Driver, abort_counts::AbortCounts, early_commit::Writes, retry::batch_with_retry, transaction::AUTOCOMMIT_OFF,
+        Driver, abort_counts::AbortCounts, early_commit::Writes, history::History, retry::batch_with_retry,
+        transaction::AUTOCOMMIT_OFF,
     },
     error::NamedLockError,
     statement::session::AUTOCOMMIT_ON,
@@ -31,13 +32,14 @@ impl LockTracker {
         if self.began_with_autocommit() {
             batch_with_retry::<D, C>(conn, AUTOCOMMIT_OFF).await?;
         }
-        D::with_history(conn, |history| history.writes = Some(Writes::None));
+        D::with_history(conn, |history| history.writes = Some(Writes::default()));
         D::set_in_transaction(conn)
     }
 
     /// Returns whether a statement of the closure has committed some of its writes. Does no I/O.
     pub(crate) fn has_committed_early<D: Driver<C>, C>(&self, conn: &mut C) -> bool {
-        self.has_transaction() && D::with_history(conn, |history| history.writes) == Some(Some(Writes::CommittedEarly))
+        let read = |history: &mut History| history.writes.as_ref().is_some_and(|writes| writes.has_committed_early);
+        self.has_transaction() && D::with_history(conn, read) == Some(true)
     }
 
     pub(crate) fn has_transaction(&self) -> bool {

@@ -2,7 +2,7 @@
 
 use diesel::connection::SimpleConnection;
 use diesel_named_lock::job::{JobError, JobOutcome, SingletonJob};
-use testkit::backend::DbConnection;
+use testkit::{backend::DbConnection, common::is_mysql};
 
 use super::{database_with_invoices, insert, invoices};
 use crate::database::{RAN, job};
@@ -58,10 +58,28 @@ fn statements_that_do_not_commit_are_accepted_after_a_write() {
         "CREATE TEMPORARY TABLE scratch (id INT); DROP TEMPORARY TABLE scratch",
         "PREPARE s FROM 'DO 1'; DROP PREPARE s",
         "DO '; TRUNCATE carts' /* ; COMMIT */",
+        "DROP /*!40005 TEMPORARY */ TABLE IF EXISTS scratch",
     ] {
         assert!(!commits(statement, conn), "{statement}");
         let job = job("harmless").once_for(1);
         assert_eq!(run(&job, conn, &[&insert(&job), statement]).unwrap(), RAN);
+    }
+}
+
+#[test]
+fn a_commit_is_accepted_if_no_lasting_write_precedes_it() {
+    let database = database_with_invoices();
+    let mut works = vec![
+        "CREATE TEMPORARY TABLE staged (id INT); INSERT INTO `staged` VALUES (1); ALTER TABLE staged ADD INDEX (id)",
+        "CREATE TEMPORARY TABLE IF NOT EXISTS staged (id INT); UPDATE staged SET id = 1; TRUNCATE staged",
+        "CREATE PROCEDURE p() BEGIN DO 1; INSERT INTO invoices VALUES (''); COMMIT; END",
+    ];
+    if !is_mysql() {
+        works.push("DELETE FROM invoices WHERE job = ''; IF 0 THEN DO 1; OPTIMIZE TABLE invoices; END IF");
+    }
+    for work in works {
+        let job = job("staged").once_for(1);
+        assert_eq!(run(&job, &mut database.connect(), &[work, &insert(&job)]).expect(work), RAN);
     }
 }
 
