@@ -151,7 +151,10 @@ impl Watch {
     ///
     /// `interval` counts from when that ping was sent, as the lock's expiry does. If it counted from the response, a
     /// slow response would leave the next ping less time to succeed, so two short outages could add up to a loss.
+    ///
+    /// An interval that is not shorter than the watch's limit would lose the lock, so it becomes a third of that limit.
     pub(crate) fn time_until_next_ping(&self, interval: Duration) -> Duration {
+        let interval = self.max_silence.get().filter(|&&limit| interval >= limit).map_or(interval, |limit| *limit / 3);
         interval.saturating_sub(self.silent_for()).max(SHORTEST_INTERVAL)
     }
 

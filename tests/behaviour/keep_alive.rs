@@ -59,6 +59,18 @@ fn a_session_that_is_kept_alive_outlives_its_wait_timeout() {
     assert_free(&name);
 }
 
+#[test]
+fn an_interval_that_is_longer_than_the_wait_timeout_is_shortened() {
+    let outcome: Outcome<_> =
+        connect_with_short_wait_timeout().with_named_lock(unique_name("rare"), AMPLE_TIME, |conn| {
+            Ok(conn.keep_alive_while(NEVER, |watch| {
+                thread::sleep(Duration::from_secs(7));
+                watch.is_lost()
+            }))
+        });
+    assert!(!outcome.unwrap());
+}
+
 /// This control test shows that the server really ends the session if nothing pings it.
 #[test]
 fn a_session_that_is_not_kept_alive_loses_its_lock_at_its_wait_timeout() {

@@ -164,8 +164,8 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     /// Servers, firewalls and proxies close sessions that are idle for too long, and a closed session loses its locks.
     /// To prevent that, this method lends the connection to another thread, which pings the session immediately and
     /// then every `interval`. Each ping takes one round trip. An interval below one millisecond is treated as one
-    /// millisecond. The first ping reads the session's `wait_timeout`, and `compute` starts once that ping
-    /// has returned.
+    /// millisecond. The first ping reads the session's `wait_timeout`, and `compute` starts once that ping has returned.
+    /// If `interval` is not shorter than that timeout, the pings follow at a third of the timeout.
     ///
     /// A failed ping is retried, because `KILL QUERY` may have interrupted it. There are at most 20 attempts in total.
     /// If all attempts fail, [`Watch::is_lost`] returns `true` from then on, and the connection is marked as broken, so

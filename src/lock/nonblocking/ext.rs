@@ -137,9 +137,12 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     /// method inside the closure of a section.
     ///
     /// The session is pinged immediately and then every `interval`. Each ping takes one round trip. An interval below
-    /// one millisecond is treated as one millisecond. If the session does not respond, [`Watch::is_lost`] returns
-    /// `true` from then on, and the section fails. The same happens if a ping finds that Galera has [aborted Diesel's
-    /// open transaction](crate::docs::servers_and_proxies#aborted-transactions). The crate then kills the session.
+    /// one millisecond is treated as one millisecond. If `interval` is not shorter than the session's `wait_timeout`,
+    /// the pings follow at a third of that timeout.
+    ///
+    /// If the session does not respond, [`Watch::is_lost`] returns `true` from then on, and the section fails. The same
+    /// happens if a ping finds that Galera has [aborted Diesel's open
+    /// transaction](crate::docs::servers_and_proxies#aborted-transactions). The crate then kills the session.
     ///
     /// `compute` must be async, because pings can be sent only while it awaits. Move any long computation that does not
     /// await into `spawn_blocking`.
