@@ -14,6 +14,9 @@ pub(crate) struct History {
     /// Set when the server reports that no transaction is open. The hook clears it at the first statement that may
     /// begin one without Diesel's knowledge.
     pub(crate) has_no_raw_transaction: bool,
+    /// Set when the server reports an open transaction to a quorum's guard. The hook clears it at the first statement
+    /// that may end the transaction, and at any error.
+    pub(crate) keeps_raw_transaction: bool,
     /// Whether a section has found autocommit on.
     pub(crate) had_autocommit: bool,
     /// Whether a section has found the server writable.
@@ -28,19 +31,19 @@ pub(crate) struct History {
 }
 
 impl History {
-    /// Records one of the application's statements.
-    pub(super) fn record(&mut self, query: &dyn Display) {
-        if self.has_no_raw_transaction {
-            self.has_no_raw_transaction = !may_begin_transaction(query);
-        }
+    /// Records a statement. `is_known` is set if it comes from this crate or from Diesel's transaction manager.
+    pub(super) fn record(&mut self, query: &dyn Display, is_known: bool) {
+        self.keeps_raw_transaction = self.keeps_raw_transaction && !may_begin_transaction(query);
+        self.has_no_raw_transaction = self.has_no_raw_transaction && (is_known || !may_begin_transaction(query));
         #[cfg(feature = "job")]
-        if let Some(writes) = &mut self.writes {
+        if let Some(writes) = self.writes.as_mut().filter(|_| !is_known) {
             with_sql(query, |sql| writes.record(sql));
         }
     }
 }
 
-/// Returns `false` if `query` is certain not to begin a transaction in a session with autocommit.
+/// Returns `false` if `query` is certain not to begin a transaction in a session with autocommit. Such a query also
+/// ends no transaction, unless it fails.
 fn may_begin_transaction(query: &dyn Display) -> bool {
     let mut may_begin = true;
     with_sql(query, |sql| may_begin = !is_harmless(sql));

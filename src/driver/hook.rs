@@ -26,16 +26,14 @@ impl Instrumentation for Hook {
     fn on_connection_event(&mut self, event: InstrumentationEvent<'_>) {
         match event {
             InstrumentationEvent::StartQuery { query, .. } => {
-                let is_known = mem::take(&mut self.is_next_known);
-                if !is_known {
-                    self.history.record(&query);
-                }
+                self.history.record(&query, mem::take(&mut self.is_next_known));
             }
             InstrumentationEvent::BeginTransaction { .. }
             | InstrumentationEvent::CommitTransaction { .. }
             | InstrumentationEvent::RollbackTransaction { .. } => self.is_next_known = true,
             InstrumentationEvent::FinishQuery { error: Some(error), .. } => {
                 self.has_failed = true;
+                self.history.keeps_raw_transaction = false;
                 self.aborts.record(error);
             }
             InstrumentationEvent::CacheQuery { .. } => self.has_cached = true,

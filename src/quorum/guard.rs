@@ -62,6 +62,9 @@ where
     /// guard can't see a transaction in a session without autocommit or with `completion_type = CHAIN`, or one that raw
     /// SQL begins in a call during which the session fails.
     ///
+    /// To find a transaction that raw SQL has begun, the guard queries the server after SQL that may begin or end one.
+    /// Inside such a transaction, each call also sends a ping.
+    ///
     /// If `work` panics, a transaction that it has begun is rolled back before the next call or the release.
     ///
     /// If a query fails in `work` and you keep the guard, [clear the statement

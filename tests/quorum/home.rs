@@ -16,9 +16,11 @@ use testkit::{
     backend::Db,
     clusters::{WITHOUT_INNODB, kill_9, start, stop},
     common::{
-        Manager, PATIENCE, begin, id, is_mysql, number, panic_on_purpose, release_lock, skip, unique_name, wait_until,
+        Manager, NEVER, PATIENCE, begin, id, is_mysql, number, panic_on_purpose, release_lock, skip, unique_name,
+        wait_until,
     },
     hooks::before_statement,
+    round_trips::session_status,
     unfinished::Unfinished,
 };
 
@@ -142,6 +144,17 @@ fn a_guard_does_not_continue_a_transaction_whose_session_is_gone() {
             quorum.acquire(&lock).unwrap().with_conn(|conn| conn.transaction(|conn| conn.batch_execute("DO 1")));
         repeated.unwrap().unwrap();
     }
+}
+
+#[test]
+fn a_call_inside_a_raw_transaction_adds_only_a_ping() {
+    let mut guard = quorum().acquire(&unheld_lock().idle_limit(NEVER)).unwrap();
+    guard.with_conn(|conn| conn.batch_execute("BEGIN")).unwrap().unwrap();
+    let mut executed = || guard.with_conn(|conn| session_status(conn, "Com_stmt_execute")).unwrap();
+    let (before, after) = (executed(), executed());
+    assert_eq!(after - before, 2, "the ping and the closure's query");
+    guard.with_conn(|conn| conn.batch_execute("COMMIT")).unwrap().unwrap();
+    guard.release().unwrap();
 }
 
 #[test]
