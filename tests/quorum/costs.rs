@@ -8,7 +8,7 @@ use diesel_named_lock::{
     quorum::{Quorum, QuorumError},
 };
 use testkit::{
-    common::{AMPLE_TIME, Manager, PATIENCE, unique_name, wait_for_some, wait_until},
+    common::{AMPLE_TIME, Manager, PATIENCE, unique_name, wait_until},
     round_trips::{session_status, statement_counts, warm_up},
 };
 
@@ -16,9 +16,6 @@ use crate::fixture::*;
 
 /// If acquiring the lock takes this long, the quorum reads the home's settings again, which adds a round trip.
 const SERVER_INFO_TTL: Duration = Duration::from_millis(10);
-
-/// If acquiring the lock takes this long, the quorum treats that as a long wait, which needs further statements.
-const LONG_WAIT: Duration = Duration::from_secs(1);
 
 /// The first round trip is the pool's connection test. The other five read the server's identity, set the idle limit,
 /// acquire the lock, release the lock, and restore the timeouts.
@@ -50,6 +47,8 @@ fn a_section_makes_no_temporary_table() {
     assert_eq!(count() - second, second - first);
 }
 
+/// Some statements depend on time. A long wait needs further ones, and on MySQL, the quorum periodically checks again
+/// whether a node is in a group. So this function repeats the section until one has none of those statements.
 fn assert_round_trips(expected: i64, builder: impl Fn() -> Builder<Manager>, result: Result<(), ()>) {
     let pool = |url| builder().max_size(1).connection_timeout(AMPLE_TIME).build(Manager::new(url)).unwrap();
     let pools = urls(servers()).map(pool);
@@ -66,22 +65,24 @@ fn assert_round_trips(expected: i64, builder: impl Fn() -> Builder<Manager>, res
         pools.each_ref().map(|pool| statement_counts(&mut pool.get().unwrap()))
     };
     warm_up(section);
-    let ([first, second, third], took) = wait_for_some("a section that does not stall", || {
-        let ([first, second], start) = ([read_counts(), read_counts()], Instant::now());
+    wait_until(&format!("a section with {expected} round trips and no preparation on each node"), || {
+        let [first, second] = [read_counts(), read_counts()];
+        // If the check for a group is due, let this section make it.
         section();
-        let took = start.elapsed();
-        (took < LONG_WAIT).then(|| ([first, second, read_counts()], took))
+        let (before, start) = (read_counts(), Instant::now());
+        section();
+        let (was_slow, after) = (start.elapsed() >= SERVER_INFO_TTL, read_counts());
+        (0..NAMES.len()).all(|node| {
+            // Reading the counters also increases them. Subtract that overhead, which is `second - first`.
+            let added = |which: fn(&(i64, i64)) -> i64| {
+                let [first, second, before, after] = [first, second, before, after].map(|counts| which(&counts[node]));
+                after - before - (second - first)
+            };
+            // The first node is the home.
+            let allowed = expected..=expected + i64::from(was_slow && node == 0);
+            let (round_trips, prepared) = (added(|counts| counts.0), added(|counts| counts.1));
+            println!("{round_trips} round trips and {prepared} preparations on {}", NAMES[node]);
+            allowed.contains(&round_trips) && prepared == 0
+        })
     });
-    let was_slow = took >= SERVER_INFO_TTL;
-    for node in 0..NAMES.len() {
-        // Reading the counters also increases them. Subtract that overhead, which is `second - first`.
-        let added = |which: fn(&(i64, i64)) -> i64| {
-            let [first, second, third] = [first, second, third].map(|counts| which(&counts[node]));
-            third - second - (second - first)
-        };
-        // The first node is the home.
-        let allowed = expected..=expected + i64::from(was_slow && node == 0);
-        let (round_trips, prepared) = (added(|counts| counts.0), added(|counts| counts.1));
-        assert!(allowed.contains(&round_trips) && prepared == 0, "{round_trips} and {prepared} on {}", NAMES[node]);
-    }
 }
