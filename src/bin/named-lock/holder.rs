@@ -17,8 +17,8 @@ use crate::{
     failure::Failure,
     free::describe_free_lock,
     output::{print_line, print_stderr},
-    run::sql::limit_table_waits,
     server::{ServerOptions, with_response_limit},
+    table_waits::limit_table_waits,
     values::positional_name,
 };
 

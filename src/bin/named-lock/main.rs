@@ -33,6 +33,7 @@ mod quorum;
 mod run;
 mod server;
 mod table;
+mod table_waits;
 mod top;
 mod values;
 

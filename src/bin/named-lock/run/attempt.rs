@@ -30,6 +30,7 @@ use crate::{
     jobs::EXIT_STATUS_PREFIX,
     output::print_stderr,
     server::{Address, RESPONSE_LIMIT, with_response_limit},
+    table_waits::limit_table_waits,
 };
 
 /// The timeout that stands for "wait forever": ten years. We avoid the library's own endless wait, because that wait
@@ -154,7 +155,7 @@ impl Attempt<'_> {
         }
         if job.is_some() || self.options.fenced {
             let limit = self.options.time_left(self.wait.start).unwrap_or(self.options.idle_limit);
-            sql::limit_table_waits(conn, limit).await.map_err(Failure::unavailable)?;
+            limit_table_waits(conn, limit).await.map_err(Failure::unavailable)?;
         }
         match job {
             Some(job) => Ok((session.id, NamedLock::new(job.lock_name_on(conn).await?)?)),
@@ -253,7 +254,7 @@ impl Attempt<'_> {
         if self.options.job.is_given() {
             // From now on, wait up to `--idle-limit` for a locked table, even with `--no-wait`. The wait is worthwhile,
             // because the job would run again if we failed to record its success.
-            sql::limit_table_waits(conn, self.options.idle_limit).await.map_err(Failure::unavailable)?;
+            limit_table_waits(conn, self.options.idle_limit).await.map_err(Failure::unavailable)?;
         }
         let heartbeat = Heartbeat { options: self.options, phase: self.phase, name: held, idle_limit: self.idle_limit };
         self.command_outcome = heartbeat.run(conn, &variables).await;

@@ -34,7 +34,7 @@ mod leftovers;
 mod options;
 mod processes;
 mod signals;
-pub mod sql;
+mod sql;
 mod stop_requests;
 mod supervise;
 pub mod unquoted_script;

@@ -9,9 +9,6 @@ use diesel::{
 };
 use diesel_async::{AsyncMysqlConnection, RunQueryDsl, SimpleAsyncConnection};
 
-/// The largest `lock_wait_timeout`, in seconds.
-const MAX_TABLE_WAIT: u64 = 365 * 24 * 60 * 60;
-
 /// A condition that is true on a read-only server, except for MariaDB's `innodb_read_only`. The library makes the same
 /// test when it acquires a lock, but offers no way to make it before or after that.
 const IS_READ_ONLY: &str =
@@ -56,18 +53,6 @@ pub async fn has_become_read_only(conn: &mut AsyncMysqlConnection) -> QueryResul
 /// library itself overrides MySQL's equivalent, `max_execution_time`.
 pub async fn lift_statement_limit(conn: &mut AsyncMysqlConnection) -> QueryResult<()> {
     conn.batch_execute("SET SESSION max_statement_time = 0").await
-}
-
-/// Sets the server's timeouts for waiting on a locked table or row. A timeout in the client would not be enough,
-/// because the session would keep waiting on the server and keep its named locks.
-pub async fn limit_table_waits(conn: &mut AsyncMysqlConnection, limit: Duration) -> QueryResult<()> {
-    let seconds = limit.as_secs().clamp(2, MAX_TABLE_WAIT);
-    let for_tables = format!("SET SESSION lock_wait_timeout = {seconds}");
-    match conn.batch_execute(&format!("{for_tables}, innodb_lock_wait_timeout = {seconds}")).await {
-        Ok(()) => Ok(()),
-        // The server may not have InnoDB, so retry without the InnoDB variable.
-        Err(_) => conn.batch_execute(&for_tables).await,
-    }
 }
 
 /// Disconnects by asking the server to end the session. Dropping the connection would only close the socket, and
