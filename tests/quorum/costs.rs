@@ -17,6 +17,9 @@ use crate::fixture::*;
 /// If acquiring the lock takes this long, the quorum reads the home's settings again, which adds a round trip.
 const SERVER_INFO_TTL: Duration = Duration::from_millis(10);
 
+/// How many sections are counted together, so that the count includes a statement that only some of them send.
+const SERIES: i64 = 4;
+
 /// The first round trip is the pool's connection test. The other five read the server's identity, set the idle limit,
 /// acquire the lock, release the lock, and restore the timeouts.
 #[test]
@@ -48,7 +51,8 @@ fn a_section_makes_no_temporary_table() {
 }
 
 /// Some statements depend on time. A long wait needs further ones, and on MySQL, the quorum periodically checks again
-/// whether a node is in a group. So this function repeats the section until one has none of those statements.
+/// whether a node is in a group. So this function repeats a series of sections until one series has none of those
+/// statements.
 fn assert_round_trips(expected: i64, builder: impl Fn() -> Builder<Manager>, result: Result<(), ()>) {
     let pool = |url| builder().max_size(1).connection_timeout(AMPLE_TIME).build(Manager::new(url)).unwrap();
     let pools = urls(servers()).map(pool);
@@ -65,13 +69,17 @@ fn assert_round_trips(expected: i64, builder: impl Fn() -> Builder<Manager>, res
         pools.each_ref().map(|pool| statement_counts(&mut pool.get().unwrap()))
     };
     warm_up(section);
-    wait_until(&format!("a section with {expected} round trips and no preparation on each node"), || {
+    wait_until(&format!("sections with {expected} round trips and no preparation on each node"), || {
         let [first, second] = [read_counts(), read_counts()];
         // If the check for a group is due, let this section make it.
         section();
-        let (before, start) = (read_counts(), Instant::now());
-        section();
-        let (was_slow, after) = (start.elapsed() >= SERVER_INFO_TTL, read_counts());
+        let (before, mut slow_sections) = (read_counts(), 0);
+        for _ in 0..SERIES {
+            let start = Instant::now();
+            section();
+            slow_sections += i64::from(start.elapsed() >= SERVER_INFO_TTL);
+        }
+        let after = read_counts();
         (0..NAMES.len()).all(|node| {
             // Reading the counters also increases them. Subtract that overhead, which is `second - first`.
             let added = |which: fn(&(i64, i64)) -> i64| {
@@ -79,9 +87,9 @@ fn assert_round_trips(expected: i64, builder: impl Fn() -> Builder<Manager>, res
                 after - before - (second - first)
             };
             // The first node is the home.
-            let allowed = expected..=expected + i64::from(was_slow && node == 0);
+            let allowed = SERIES * expected..=SERIES * expected + if node == 0 { slow_sections } else { 0 };
             let (round_trips, prepared) = (added(|counts| counts.0), added(|counts| counts.1));
-            println!("{round_trips} round trips and {prepared} preparations on {}", NAMES[node]);
+            println!("{round_trips} round trips and {prepared} preparations in {SERIES} sections on {}", NAMES[node]);
             allowed.contains(&round_trips) && prepared == 0
         })
     });
