@@ -12,7 +12,7 @@ use crate::{
     },
     section::{
         queries::ping,
-        raw_transaction::{is_open, read_state},
+        raw_transaction::{can_leave_transaction, is_open, read_state},
     },
 };
 
@@ -36,7 +36,7 @@ pub(super) fn has_raw_transaction<C: AnyConnection>(conn: &mut C) -> QueryResult
         return Ok(true);
     }
     let state = ready(read_state::<Blocking, C>(conn)).map_err(|failed| failed.error)?;
-    if !state.autocommit || state.chains_commits || status::is_in_test_transaction(conn) {
+    if !state.autocommit || !can_leave_transaction::<Blocking, C>(conn, state) {
         return Ok(false);
     }
     let is_open = ready(is_open::<Blocking, C>(conn, state))?;

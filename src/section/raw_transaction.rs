@@ -33,7 +33,13 @@ pub(super) fn is_checked<D: Driver<C>, C>(conn: &mut C, state: SessionState) -> 
         history.had_autocommit |= state.autocommit;
         history.had_autocommit
     });
-    (state.autocommit || had_autocommit == Some(true)) && !state.chains_commits && !D::is_in_test_transaction(conn)
+    (state.autocommit || had_autocommit == Some(true)) && can_leave_transaction::<D, C>(conn, state)
+}
+
+/// Returns `false` if the session is meant to stay inside a transaction, because it chains its commits or Diesel has
+/// begun a test transaction.
+pub(crate) fn can_leave_transaction<D: Driver<C>, C>(conn: &mut C, state: SessionState) -> bool {
+    !state.chains_commits && !D::is_in_test_transaction(conn)
 }
 
 /// Returns whether the hook has seen nothing that could begin a transaction since the server last reported none.
