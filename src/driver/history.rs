@@ -33,8 +33,8 @@ pub(crate) struct History {
 impl History {
     /// Records a statement. `is_known` is set if it comes from this crate or from Diesel's transaction manager.
     pub(super) fn record(&mut self, query: &dyn Display, is_known: bool) {
-        self.keeps_raw_transaction = self.keeps_raw_transaction && !may_begin_transaction(query);
-        self.has_no_raw_transaction = self.has_no_raw_transaction && (is_known || !may_begin_transaction(query));
+        self.keeps_raw_transaction = self.keeps_raw_transaction && !may_begin_or_end(query);
+        self.has_no_raw_transaction = self.has_no_raw_transaction && (is_known || !may_begin_or_end(query));
         #[cfg(feature = "job")]
         if let Some(writes) = self.writes.as_mut().filter(|_| !is_known) {
             with_sql(query, |sql| writes.record(sql));
@@ -42,12 +42,12 @@ impl History {
     }
 }
 
-/// Returns `false` if `query` is certain not to begin a transaction in a session with autocommit. Such a query also
-/// ends no transaction, unless it fails.
-fn may_begin_transaction(query: &dyn Display) -> bool {
-    let mut may_begin = true;
-    with_sql(query, |sql| may_begin = !is_harmless(sql));
-    may_begin
+/// Returns `false` if `query` is certain neither to begin nor to end a transaction, provided that it succeeds and the
+/// session has autocommit.
+fn may_begin_or_end(query: &dyn Display) -> bool {
+    let mut is_certain = false;
+    with_sql(query, |sql| is_certain = is_harmless(sql));
+    !is_certain
 }
 
 /// Passes the SQL of `query` to `inspect`, without the bound values.
@@ -82,10 +82,21 @@ mod tests {
     #[test]
     fn only_a_single_query_or_change_is_harmless() {
         for sql in ["SELECT @@autocommit", " (select 1) UNION (SELECT 2)", "UPDATE\nt SET a = 1;\n"] {
-            assert!(!may_begin_transaction(&sql), "{sql}");
+            assert!(!may_begin_or_end(&sql), "{sql}");
         }
         for sql in ["", "BEGIN", "CALL p()", "SELECT 1; BEGIN", "/*! BEGIN */", "EXECUTE s", "do_it: BEGIN END"] {
-            assert!(may_begin_transaction(&sql), "{sql}");
+            assert!(may_begin_or_end(&sql), "{sql}");
+        }
+    }
+
+    #[test]
+    fn a_rollback_ends_a_raw_transaction_whoever_sends_it() {
+        for is_known in [false, true] {
+            let mut history = History { keeps_raw_transaction: true, ..History::default() };
+            history.record(&"SELECT 1", is_known);
+            assert!(history.keeps_raw_transaction);
+            history.record(&"ROLLBACK", is_known);
+            assert!(!history.keeps_raw_transaction, "known: {is_known}");
         }
     }
 }

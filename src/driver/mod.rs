@@ -17,7 +17,8 @@
 //! error that a retry must not hide, and `kill` to end their own session. `connection` defines the public connection
 //! traits, and `access` lets a section reach a connection that is borrowed, owned or wrapped.
 //! `transaction` and `prepared_transaction` send transaction statements without Diesel's transaction manager. The
-//! `hook` also keeps the session's `history` and its `abort_counts`.
+//! `hook` also keeps the session's `history` and its `abort_counts`, and shows the statements of a job's transaction to
+//! `early_commit`, which notices those that commit.
 //!
 //! # Terms
 //!

@@ -2,7 +2,8 @@
 
 use diesel::connection::SimpleConnection;
 use diesel_named_lock::job::{JobError, JobOutcome, SingletonJob};
-use testkit::{backend::DbConnection, common::is_mysql};
+use log::Level;
+use testkit::{backend::DbConnection, common::is_mysql, logged::logged};
 
 use super::{database_with_invoices, insert, invoices};
 use crate::database::{RAN, job};
@@ -47,6 +48,22 @@ fn a_statement_that_commits_earlier_writes_is_reported_and_the_run_is_not_repeat
             assert!(matches!(run(&job, &mut conn, &[&insert(&job)]), Ok(JobOutcome::NotDue { .. })));
             assert_eq!(invoices(&job, &mut database.connect()), 2);
         }
+    }
+}
+
+#[test]
+fn a_run_that_fails_after_committing_its_writes_logs_the_remedy() {
+    let database = database_with_invoices();
+    let mut conn = database.connect();
+    for (statement, is_logged) in [("DROP TABLE IF EXISTS missing", true), ("DO 1", false)] {
+        let job = job("failing").once_for(1);
+        let entries = logged(|| {
+            let error = run(&job, &mut conn, &[&insert(&job), statement, "DELETE FROM missing"]).unwrap_err();
+            assert!(error.to_string().contains("doesn't exist"), "{error}");
+        });
+        let warning = entries.iter().find(|entry| entry.text.contains("has committed its earlier writes"));
+        assert_eq!(warning.map(|entry| entry.level), is_logged.then_some(Level::Warn), "{statement}");
+        assert_eq!(invoices(&job, &mut conn), i64::from(is_logged));
     }
 }
 
