@@ -164,6 +164,8 @@ mod section;
 mod session;
 mod statement;
 mod time;
+#[cfg(any(feature = "job", feature = "migrations"))]
+mod timestamp;
 
 // This export is only for the program `named-lock`, and is not part of the API.
 #[cfg(feature = "cli")]

@@ -7,7 +7,7 @@
 //! `examples/run singleton_job` runs this example on a private server, or on the server at `DATABASE_URL` if that is
 //! set. The example creates its own database, and drops it at the end.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use diesel::{MysqlConnection, connection::SimpleConnection, prelude::*};
@@ -15,7 +15,7 @@ use diesel_named_lock::{
     NamedLockConnection, NamedLockExt,
     job::{JobError, JobOutcome, JobRun, SingletonJob},
 };
-use humantime::{format_rfc3339_seconds as utc, parse_rfc3339};
+use jiff::Timestamp;
 use test_server::Server;
 
 /// The SQL that creates the table of job runs. An application runs `diesel_named_lock::migration::MIGRATIONS` instead.
@@ -57,7 +57,7 @@ fn main() -> Result<()> {
 
 /// Simulates one day, and returns the number of reports that were written.
 fn play_day(day: u32, operator: &mut MysqlConnection) -> Result<u32> {
-    let start = parse_rfc3339("2030-01-01T02:00:00Z")? + day * 24 * HOUR;
+    let start = "2030-01-01T02:00:00Z".parse::<Timestamp>()? + day * 24 * HOUR;
     let downtime = if day == 1 { 7 * 60 } else { 0 };
     let (mut hosts, mut reports) = ([connect()?, connect()?, connect()?], 0);
     for minute in (downtime..24 * 60).step_by(10) {
@@ -66,9 +66,9 @@ fn play_day(day: u32, operator: &mut MysqlConnection) -> Result<u32> {
             // waits for the job's period to begin.
             let now = start + minute * MINUTE + Duration::from_secs(2) * turn - Duration::from_millis(250);
             let host = (day + minute + turn) as usize % 3;
-            hosts[host].batch_execute(&format!("SET timestamp = {}", now.duration_since(UNIX_EPOCH)?.as_secs_f64()))?;
+            hosts[host].batch_execute(&format!("SET timestamp = {}", now.as_duration().as_secs_f64()))?;
             let written = tick(&mut hosts[host], |run| {
-                print!("{}  host {}, attempt {}: ", utc(now.max(start)), host + 1, run.attempt);
+                print!("{:.0}  host {}, attempt {}: ", now.max(start), host + 1, run.attempt);
                 write_report(day, run.attempt, operator)
             });
             match written {

@@ -2,13 +2,14 @@
 
 use std::time::{Duration, SystemTime};
 
-use humantime::{format_duration, format_rfc3339_seconds};
+use jiff::fmt::friendly::SpanPrinter;
 
 use crate::{
     driver::retry::Failed,
     error::{NamedLockError, recover, text::held_by},
     name::{LockName, text::excerpt},
     session::SessionInfo,
+    timestamp::format_time,
 };
 
 type Diesel = diesel::result::Error;
@@ -276,7 +277,7 @@ pub enum JobError {
     #[error(
         "job `{job}` has not run: a schedule with periods of {} uses the same name, and its runs count for this one; \
          give each schedule its own name; if you have replaced that schedule, this error ends within two of its periods",
-        format_duration(*.other),
+        SpanPrinter::new().unsigned_duration_to_string(.other),
         job = .job.escaped()
     )]
     #[non_exhaustive]
@@ -294,7 +295,7 @@ pub enum JobError {
     /// jobs return [`NotDue`](super::JobOutcome::NotDue) instead, and log the error at `warn` level.
     #[error(
         "job `{job}` has not run: {}{}; fix the cause, then make it due or allow more attempts",
-        .next.map_or_else(String::new, |next| format!("not due before {}, by the server's clock: ", format_rfc3339_seconds(next))),
+        .next.map_or_else(String::new, |next| format!("not due before {}, by the server's clock: ", format_time(next))),
         given_up(.key, *.attempts),
         job = .job.escaped()
     )]

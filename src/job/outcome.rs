@@ -2,9 +2,10 @@
 
 use std::{fmt, ops::Range, time::SystemTime};
 
-use humantime::format_rfc3339_seconds;
-
-use crate::session::{ConnectionId, SessionInfo};
+use crate::{
+    session::{ConnectionId, SessionInfo},
+    timestamp::format_time,
+};
 
 /// The outcome of [`SingletonJob::run`](crate::job::SingletonJob::run). A job that is busy or not due is reported here
 /// rather than as an error.
@@ -60,7 +61,7 @@ impl<T> fmt::Display for JobOutcome<T> {
             Self::Busy(Some(holder)) => write!(f, "not run: its lock is held by {holder}"),
             Self::Busy(None) => write!(f, "not run: its lock was held by another session"),
             Self::NotDue { next: Some(next) } => {
-                write!(f, "not run: not due before {}, by the server's clock", format_rfc3339_seconds(*next))
+                write!(f, "not run: not due before {}, by the server's clock", format_time(*next))
             }
             Self::NotDue { next: None } => {
                 write!(f, "not run: this key is done (it has succeeded, or used up its attempts)")

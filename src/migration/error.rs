@@ -9,7 +9,7 @@ use std::{
 use diesel::{migration::MigrationVersion, result::Error::DatabaseError};
 
 use super::{step::Step, versions};
-use crate::error::NamedLockError;
+use crate::{error::NamedLockError, timestamp::format_time};
 
 /// An error from running or reverting migrations. The variants [`Failed`](Self::Failed) and [`Lost`](Self::Lost) list
 /// the migrations that were completed. The `Debug` output contains the message.
@@ -100,7 +100,7 @@ pub enum MigrationError {
             Some(name) => format!("migration {name} (version {version})"),
             None => format!("another build's migration (version {version})"),
         },
-        humantime::format_rfc3339_seconds(*.began)
+        format_time(*.began)
     )]
     #[non_exhaustive]
     Unfinished {

@@ -16,6 +16,7 @@ fn the_longer_of_two_schedules_fails_instead_of_starving() {
             assert_runs(&hourly, &mut conn);
             let error = run(&daily, &mut conn).unwrap_err();
             assert!(error.to_string().contains("its own name") && !error.work_ran(), "{error}");
+            assert!(error.to_string().contains("periods of 1h "), "{error}");
         }
     }
 }
