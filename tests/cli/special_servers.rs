@@ -21,18 +21,19 @@ use crate::{
 /// Offline mode refuses only accounts that are not administrators.
 const CREATE_ACCOUNT: &str = "CREATE USER app; GRANT SELECT ON test.* TO app";
 
-/// Asserts that `server` refuses logins, and that a run with `-w` retries until offline mode is switched off.
+/// Asserts that `server` refuses logins, and that a run with `-w` keeps trying. Then switches offline mode off, and
+/// returns that run.
 #[track_caller]
-fn assert_run_waits_until_online(server: &Server) {
+fn run_that_waited_until_online(server: &Server) -> Program {
     let url = url_of("app", server.url());
     let refused = finish(tool_at(&url, &["run", "x", "true"]));
     assert_eq!(refused.status, 69);
     assert_one_message(&refused.stderr, "offline mode");
 
-    let mut run = Program::start(&mut tool_at(&url, &["run", "-w", "1h", "--verbose", "x", "true"]));
+    let run = Program::start(&mut tool_at(&url, &["run", "-w", "1h", "--verbose", "x", "true"]));
     run.stderr.wait_for("offline mode");
     connect_to(server).batch_execute("SET GLOBAL offline_mode = OFF").unwrap();
-    assert_eq!(run.status(), 0, "{}", run.stderr);
+    run
 }
 
 #[test]
@@ -42,7 +43,8 @@ fn a_run_with_a_timeout_waits_for_a_server_that_an_administrator_took_offline() 
     }
     let server = private_server();
     connect_to(&server).batch_execute(&format!("{CREATE_ACCOUNT}; SET GLOBAL offline_mode = ON")).unwrap();
-    assert_run_waits_until_online(&server);
+    let mut run = run_that_waited_until_online(&server);
+    assert_eq!(run.status(), 0, "{}", run.stderr);
 }
 
 #[test]
@@ -72,7 +74,11 @@ fn a_run_with_a_timeout_waits_for_a_member_that_has_failed_out_of_its_group() {
     let mut administrator = connect_to(&failing);
     make_fail(&failing, &healthy);
     wait_until("offline mode", || number(&mut administrator, "SELECT @@offline_mode AS number") == Some(1));
-    assert_run_waits_until_online(&failing);
+    let mut run = run_that_waited_until_online(&failing);
+    // A member that has left its group also stays read-only.
+    run.stderr.wait_for("is read-only");
+    connect_to(&failing).batch_execute("SET GLOBAL read_only = OFF").unwrap();
+    assert_eq!(run.status(), 0, "{}", run.stderr);
 }
 
 mod slow {

@@ -25,10 +25,11 @@ mod special_servers {
         if Product::wanted().is_mariadb() {
             return skip("MySQL");
         }
-        let [primary, member] = start_group(Mode::SinglePrimary);
+        // Both members are primaries, because a section refuses a read-only secondary.
+        let [primary, member] = start_group(Mode::MultiPrimary);
         // These connections keep the default consistency level, with which a member that lags holds nothing back.
         let [mut writer, mut blocker, mut observer] = [&primary, &member, &member].map(connect_to);
-        // The member can't apply the primary's next transaction while its tables are locked.
+        // The member can't apply the other primary's next transaction while its tables are locked.
         blocker.batch_execute("FLUSH TABLES WITH READ LOCK").unwrap();
         writer.batch_execute("CREATE TABLE test.unapplied (n INT PRIMARY KEY)").unwrap();
         observer.batch_execute("SET GLOBAL group_replication_consistency = 'BEFORE'").unwrap();
