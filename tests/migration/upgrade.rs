@@ -195,7 +195,7 @@ fn an_application_that_dropped_the_unused_tables_still_starts() {
 #[test]
 fn a_table_that_the_upgrade_cannot_see_is_refused_later_with_advice_that_works() {
     if is_mysql_5_7() {
-        return skip("needs a server that hides the table; on MySQL 5.7, the upgrade fails and names the grant");
+        return skip("a server that hides the table; on MySQL 5.7, the upgrade fails and names the grant");
     }
     let database = database_of(FIRST_RELEASE);
     let mut conn = database.connect();
