@@ -18,7 +18,7 @@ use crate::{
     free::describe_free_lock,
     output::{print_line, print_stderr},
     server::{ServerOptions, with_response_limit},
-    table_waits::limit_table_waits,
+    sql::limit_table_waits,
     values::positional_name,
 };
 

@@ -32,8 +32,8 @@ mod output;
 mod quorum;
 mod run;
 mod server;
+mod sql;
 mod table;
-mod table_waits;
 mod top;
 mod values;
 

@@ -30,7 +30,7 @@ use crate::{
     jobs::EXIT_STATUS_PREFIX,
     output::print_stderr,
     server::{Address, RESPONSE_LIMIT, with_response_limit},
-    table_waits::limit_table_waits,
+    sql::limit_table_waits,
 };
 
 /// The timeout that stands for "wait forever": ten years. We avoid the library's own endless wait, because that wait

@@ -1,4 +1,4 @@
-//! Limits how long a session waits for a table or row that another session has locked.
+//! The SQL that several subcommands share and that the library does not provide.
 
 use std::time::Duration;
 
