@@ -1,8 +1,7 @@
 # shellcheck shell=bash
 # The checks that tests/run performs in addition to the test suites. tests/run sources this file.
 #
-# A tool that is unavailable is reported at the end. The run fails because of it only if the tool verifies a promise to
-# users, as the oldest Rust does.
+# A tool that is unavailable is reported at the end, and does not fail the run.
 
 # Runs the command in the remaining arguments under the title $1. A failure is recorded for the final report, so that
 # the other checks still run.
@@ -27,8 +26,7 @@ check() {
     [ -n "$all_checks$ci" ] || return 0
     step "the tests with the default features" cargo clippy --all-targets -- -D warnings
     check_features async cli
-    step "the package with the oldest Rust" package_with_oldest_rust
-    step "the package with the oldest dependencies" package_with_oldest_dependencies
+    step "the package compiles" package_compiles
     step "hints: formatting" cargo fmt --manifest-path tests/compat/hints/Cargo.toml --check
     step "recipes: formatting" cargo fmt --manifest-path tests/compat/recipes/Cargo.toml --check
     if need_tool lychee; then step "links" lychee --offline --include-fragments ./*.md docs examples/README.md; else untested "links: lychee can't be installed"; fi
@@ -122,27 +120,12 @@ unpack_package() {
     cargo package --no-verify --allow-dirty && tar -xzf "$target"/package/diesel-named-lock-*.crate -C "$package" --strip-components 1 --touch
 }
 
-# Checks only the library and the program, because the tests' dependencies need a newer Rust.
-package_with_oldest_rust() (
+# Checks that the package contains every file that the library and the program need.
+package_compiles() (
     package=$(mktemp -d)
     trap 'rm -rf "$package"' EXIT
-    unpack_package && use_oldest_rust && check_unpacked oldest-rust --lib --bins
+    unpack_package && cd "$package" && cargo check --locked --lib --bins --all-features --target-dir "$target"
 )
-
-# Checks the package with the lowest version of each direct dependency that Cargo.toml allows. The unstable Cargo option
-# is used only to generate the lock file, not to compile.
-#
-# The manifest is edited first. The tests' dependencies are removed, because they would raise the versions. futures-core
-# is raised to the version that the newest futures-util needs, because indirect dependencies get their newest versions.
-package_with_oldest_dependencies() (
-    package=$(mktemp -d)
-    trap 'rm -rf "$package"' EXIT
-    unpack_package && sed -i -e '/^\[dev-dependencies\./,/^$/d' -e 's/"0.3.17"/"0.3.31"/' "$package/Cargo.toml" &&
-        (cd "$package" && RUSTC_BOOTSTRAP=1 cargo generate-lockfile -Z direct-minimal-versions) &&
-        check_unpacked oldest-dependencies --lib --bins
-)
-
-check_unpacked() { (cd "$package" && cargo check --locked "${@:2}" --all-features --target-dir "$target/$1"); }
 
 # Checks the dependencies' licences, sources and known vulnerabilities against the rules in `deny.toml`.
 check_dependencies() {

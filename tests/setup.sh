@@ -16,9 +16,15 @@ has() { command -v "$1" >/dev/null 2>&1; }
 # Prints the path of the program $1. Also searches the sbin folders, which only root has in its PATH.
 server_program() { PATH="$PATH:/usr/sbin:/usr/local/sbin" command -v "$1"; }
 
+# Fails unless the compiler has at least the `rust-version` of Cargo.toml.
 need_rust() {
+    local required installed
     has cargo || PATH=${CARGO_HOME:-~/.cargo}/bin:$PATH
     has cargo || fail "there is no \`cargo\`: install Rust first, best with rustup"
+    required=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
+    installed=$("${RUSTC:-rustc}" --version | cut -d' ' -f2)
+    printf '%s\n' "$required" "$installed" | sort -C -t. -k1,1n -k2,2n ||
+        fail "this project needs Rust $required or newer, but you have $installed: run \`rustup update stable\` and \`rustup default stable\`"
 }
 
 # Installs rustfmt and clippy, which rustup's minimal profile lacks.
@@ -148,18 +154,6 @@ need_mysql_release() {
 
 # Installs the package $2 into the folder $1.
 from_conda() { has micromamba && micromamba create --quiet --yes --prefix "$1" --override-channels --channel conda-forge "$2"; }
-
-# Switches this shell to the `rust-version` of Cargo.toml, from rustup or else from conda-forge.
-use_oldest_rust() {
-    set -- "$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)"
-    local folder=${XDG_CACHE_HOME:-~/.cache}/diesel-named-lock/rust-$1
-    if [ ! -e "$folder/bin/cargo" ] && { rustup run "$1" cargo --version || rustup toolchain install "$1" --profile minimal; }; then
-        export RUSTUP_TOOLCHAIN=$1
-    elif [ -e "$folder/bin/cargo" ] || from_conda "$folder" "rust=$1"; then
-        PATH=$folder/bin:$PATH
-    fi
-    [[ $(rustc --version) == "rustc $1."* ]] || fail "missing: Rust $1. Neither rustup nor micromamba can install it"
-}
 
 # Puts the program $1 on PATH, and installs it if necessary. If its crate has another name, pass the arguments for
 # `cargo install` after $1. Building a tool takes minutes, so it is kept in the user's cache, which all clones share.

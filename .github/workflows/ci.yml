@@ -30,7 +30,7 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 30
     # Each new Rust adds lints, which would fail this job without any change here.
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     steps:
       - uses: actions/checkout@v6
       - run: bash -ec '. tests/setup.sh; need_client_library'
@@ -72,6 +72,6 @@ jobs:
     steps:
       - uses: actions/checkout@v6
       - run: rustup update --no-self-update stable
-      # Without the option, Cargo would hold back whatever needs a newer Rust than the crate's oldest.
+      # Without the option, Cargo would hold back whatever needs a newer Rust than `rust-version`.
       - run: cargo update --ignore-rust-version
       - run: cargo check --lib --features bb8,deadpool,mariadb,migrations,quorum
