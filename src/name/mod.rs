@@ -117,10 +117,12 @@ impl LockName {
     /// the same.
     ///
     /// ```
+    /// use std::assert_matches;
+    ///
     /// use diesel_named_lock::{InvalidName, LockName};
     ///
     /// assert!(LockName::new("nightly-report").is_ok());
-    /// assert!(matches!(LockName::new("x".repeat(65)), Err(InvalidName::TooLong { chars: 65, .. })));
+    /// assert_matches!(LockName::new("x".repeat(65)), Err(InvalidName::TooLong { chars: 65, .. }));
     /// ```
     ///
     /// # Errors

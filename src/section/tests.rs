@@ -7,6 +7,7 @@ mod slots;
 mod trace;
 
 use std::{
+    assert_matches,
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     time::{Duration, Instant},
 };
@@ -428,7 +429,7 @@ fn a_section_without_faults_is_ok() {
     for case in CASES.into_iter().filter(|case| is_granted(case) && case.proxied.is_none()) {
         explore(Faults::Anything, 0, |conn| {
             let (outcome, _) = section(conn, case, &case.names(), &[Work::Nothing]);
-            assert!(matches!(outcome, Outcome::Ran(None)), "{case:?}: {outcome:?}");
+            assert_matches!(outcome, Outcome::Ran(None), "{case:?}");
         });
     }
 }

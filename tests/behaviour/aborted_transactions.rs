@@ -1,7 +1,10 @@
 //! Tests that the crate does not hide Galera's abort of a transaction. Galera reports an abort only once, as error 1213
 //! of the session's next statement, and later writes would commit on their own.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::{
+    assert_matches,
+    panic::{AssertUnwindSafe, catch_unwind},
+};
 
 use diesel::{
     connection::{Instrumentation, SimpleConnection},
@@ -269,7 +272,8 @@ fn a_query_about_a_job_reports_the_abort() {
     let job = SingletonJob::new(unique_name("job")).unwrap().at_most_every(NEVER).per_database();
     let assert_reports = |step: &dyn Fn(&mut DbConnection) -> Result<(), JobError>| {
         let check = |error: &JobError| {
-            assert!(matches!(error, JobError::Lock(NamedLockError::Database(_))) && error.work_ran(), "{error:?}");
+            assert_matches!(error, JobError::Lock(NamedLockError::Database(_)));
+            assert!(error.work_ran(), "{error:?}");
         };
         assert_all(Reported, &abort_each_statement(&aborter, &lock, |conn| Ok(step(conn).inspect_err(check)?)));
     };
@@ -283,7 +287,7 @@ fn a_query_about_a_job_reports_the_abort() {
         });
         Ok::<_, JobError>(())
     });
-    assert!(matches!(ran, Ok(JobOutcome::Ran(()))), "{ran:?}");
+    assert_matches!(ran, Ok(JobOutcome::Ran(())));
 }
 
 #[cfg(feature = "migrations")]
@@ -356,7 +360,7 @@ fn the_rollback_of_a_whole_transaction_keeps_its_session_and_its_result() {
             conn.set_instrumentation(aborter.before_statement(position));
             Ok(())
         });
-        assert!(matches!(left_open, Err(NamedLockError::TransactionLeftOpen { .. })), "{left_open:?}");
+        assert_matches!(left_open, Err(NamedLockError::TransactionLeftOpen { .. }));
         assert!(aborter.has_aborted());
     }
     let failed = lock.run_transaction(&mut conn, |conn| {
@@ -405,7 +409,7 @@ fn in_a_test_transaction_the_abort_is_hidden_and_a_later_write_commits() {
     };
     // This is the control, a check that does not use the crate.
     let by_hand = write_around(&|conn| diesel::sql_query(format!("DO IS_USED_LOCK('{name}')")).execute(conn).map(drop));
-    assert!(matches!(by_hand, (Err(Error::DatabaseError(SerializationFailure, _)), 0)), "{by_hand:?}");
+    assert_matches!(by_hand, (Err(Error::DatabaseError(SerializationFailure, _)), 0));
 
     assert_eq!(write_around(&|conn| Ok(conn.still_holds(&name).map(drop)?)), (Ok(()), 1));
 }

@@ -2,6 +2,7 @@
 //! connections that way. If the pool kept such a connection, each check-in would roll back the latest user's writes.
 
 use std::{
+    assert_matches,
     fmt::Debug,
     panic::{RefUnwindSafe, UnwindSafe},
     sync::{
@@ -194,7 +195,7 @@ fn without_the_checkout_test_a_customizer_that_switches_autocommit_off_causes_a_
     let session = id(&mut conn);
     let warnings = warnings_at_check_in(conn);
     assert_ne!(id(&mut pool.get().unwrap()), session);
-    assert!(matches!(&warnings[..], [warning] if warning.contains(ADVICE)), "{warnings:?}");
+    assert_matches!(&warnings[..], [warning] if warning.contains(ADVICE), "{warnings:?}");
 }
 
 #[test]

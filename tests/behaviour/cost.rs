@@ -1,6 +1,6 @@
 //! Tests how many round trips a section takes. The tests read the server's statement counters and measure no times.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{assert_matches, collections::BTreeMap, time::Duration};
 
 use diesel::{prelude::*, sql_query, sql_types::Text};
 use diesel_named_lock::{NamedLockError, NamedLockExt};
@@ -93,7 +93,7 @@ fn after_a_timeout_with_a_part_of_a_second_a_section_still_takes_two_round_trips
     warm_up(|| run(&mut conn, &unique_name("cost_warm")).unwrap());
     for _ in 0..2 {
         let timeout = run(&mut conn, &name);
-        assert!(matches!(timeout, Err(NamedLockError::Timeout { .. })), "{timeout:?}");
+        assert_matches!(timeout, Err(NamedLockError::Timeout { .. }));
         assert_two_round_trips(&increments(&mut conn, |conn| run(conn, &unique_name("cost_free")).unwrap()));
     }
 }

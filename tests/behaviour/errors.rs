@@ -1,6 +1,6 @@
 //! Tests the contents, messages and conversions of `NamedLockError`.
 
-use std::{error::Error as _, thread, time::Duration};
+use std::{assert_matches, error::Error as _, thread, time::Duration};
 
 use diesel::{prelude::*, result::Error as Diesel, sql_query};
 use diesel_named_lock::{NamedLockError, NamedLockExt, SessionInfo};
@@ -180,8 +180,9 @@ fn the_servers_own_error_is_kept_as_the_source() {
     wait_until("the killed session to be gone", || !is_alive(own_id));
     let outcome: Result<(), NamedLockError> = conn.with_named_lock(&name, AMPLE_TIME, |_| Ok(()));
     let error = outcome.unwrap_err();
-    assert!(
-        matches!(error.source().and_then(|source| source.downcast_ref()), Some(Diesel::DatabaseError(..))),
+    assert_matches!(
+        error.source().and_then(|source| source.downcast_ref()),
+        Some(Diesel::DatabaseError(..)),
         "{error:?}"
     );
     assert!(error.to_string().contains(&name), "{error}");

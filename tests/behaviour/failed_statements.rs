@@ -6,6 +6,7 @@
 //! connection, every error clears the cache.
 
 use std::{
+    assert_matches,
     cell::Cell,
     panic::{AssertUnwindSafe, catch_unwind},
     thread,
@@ -138,7 +139,7 @@ fn a_timeout_of_an_inner_section_leaves_no_failed_statement_in_the_cache() {
             assert!(failing_query(conn).is_err());
             conn.with_named_lock(&busy, Duration::from_millis(200), |_| Ok::<_, NamedLockError>(()))
         });
-        assert!(matches!(section.unwrap().value, Err(NamedLockError::Timeout { .. })));
+        assert_matches!(section.unwrap().value, Err(NamedLockError::Timeout { .. }));
         assert_eq!(succeeding_query(&mut conn), Ok(1.0));
     });
 }
@@ -299,7 +300,7 @@ fn the_cache_is_cleared_before_a_hand_off() {
             progress.report();
             let (results, _) =
                 hand_off_between(is_grouped, &[failing_query, succeeding_query, handle_failure, succeeding_query]);
-            assert!(matches!(results[..], [Err(DatabaseError(..)), Ok(1.0), Ok(0.0), Ok(1.0)]), "{results:?}");
+            assert_matches!(results[..], [Err(DatabaseError(..)), Ok(1.0), Ok(0.0), Ok(1.0)]);
         }
     });
 }
@@ -365,7 +366,7 @@ fn a_refused_section_sends_nothing_even_after_a_failed_statement() {
     begin(&mut conn).unwrap();
     assert!(failing_query(&mut conn).is_err());
     let refuse = |conn: &mut DbConnection| {
-        assert!(matches!(lock.section(conn, |_| ()), Err(NamedLockError::OpenTransaction { .. })));
+        assert_matches!(lock.section(conn, |_| ()), Err(NamedLockError::OpenTransaction { .. }));
     };
     assert_eq!(round_trips_of(&mut conn, refuse), (0, 0));
 }

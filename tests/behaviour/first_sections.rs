@@ -3,7 +3,7 @@
 //! The crate's `Instrumentation` hook was not yet installed when that statement failed, so the first section must clear
 //! the cache without knowing of the failure.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use diesel::{
     connection::{CacheSize, SimpleConnection},
@@ -87,7 +87,7 @@ fn a_section_after_one_that_was_refused_in_a_transaction_can_execute_the_failed_
             let mut conn = connect_and_fail();
             assert!(!conn.still_holds(&refused.names()[0]).unwrap());
             let outcome = conn.transaction(|conn| run_empty_section(&refused, conn));
-            assert!(matches!(outcome, Err(NamedLockError::OpenTransaction { .. })), "{outcome:?}");
+            assert_matches!(outcome, Err(NamedLockError::OpenTransaction { .. }));
             assert_eq!(lock().run(&mut conn, succeeding_query), Ok(1.0));
         }
     });
@@ -133,7 +133,7 @@ fn an_earlier_duplicate_key_does_not_fail_an_insert() {
     let mut conn = database.connect();
     let insert = |conn: &mut _, id| diesel::insert_into(orders::table).values(orders::id.eq(id)).execute(conn);
     conn.batch_execute("CREATE TABLE orders (id INT PRIMARY KEY); INSERT INTO orders VALUES (1)").unwrap();
-    assert!(matches!(insert(&mut conn, 1), Err(DatabaseError(UniqueViolation, _))));
+    assert_matches!(insert(&mut conn, 1), Err(DatabaseError(UniqueViolation, _)));
     assert_eq!(lock().run(&mut conn, |conn| insert(conn, 2)), Ok(1));
 }
 

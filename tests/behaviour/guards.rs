@@ -1,7 +1,7 @@
 //! Tests `NamedLockGuard`, which holds a lock until it is released or dropped.
 
 use std::{
-    mem,
+    assert_matches, mem,
     panic::{AssertUnwindSafe, catch_unwind},
     thread,
     time::Duration,
@@ -188,7 +188,7 @@ fn an_open_transaction_is_rolled_back_and_reported_by_the_release() {
     begin(&mut *guard).unwrap();
     sql_query(format!("INSERT INTO {table} VALUES (1)")).execute(&mut *guard).unwrap();
     let (mut conn, error) = guard.release().err().unwrap().into_parts();
-    assert!(matches!(error, NamedLockError::TransactionLeftOpen { depth: Some(1), .. }), "{error:?}");
+    assert_matches!(error, NamedLockError::TransactionLeftOpen { depth: Some(1), .. });
     assert_free(&name);
     assert_eq!(number(&mut conn, &format!("SELECT COUNT(*) AS number FROM {table}")), Some(0));
 }
@@ -212,9 +212,9 @@ fn a_guard_reports_a_killed_session_and_the_pool_replaces_the_connection() {
     let own_id = own_id(&guard);
     kill(own_id);
     wait_until("the killed session to be gone", || !is_alive(own_id));
-    assert!(matches!(guard.still_holds(), Err(NamedLockError::Database(_))));
+    assert_matches!(guard.still_holds(), Err(NamedLockError::Database(_)));
     let failed = guard.release().err().unwrap();
-    assert!(matches!(failed.error, NamedLockError::Lost { .. }), "{failed:?}");
+    assert_matches!(failed.error, NamedLockError::Lost { .. }, "{failed:?}");
     drop(failed);
     assert_free(&name);
     assert_healthy(&pool, &name);
@@ -228,7 +228,7 @@ fn a_guard_reports_a_lock_released_by_raw_sql_as_lost() {
     release_lock(&mut *guard, &name);
     assert!(!guard.still_holds().unwrap());
     let failed = guard.release().err().unwrap();
-    assert!(matches!(failed.error, NamedLockError::Lost { source: None, .. }), "{failed:?}");
+    assert_matches!(failed.error, NamedLockError::Lost { source: None, .. }, "{failed:?}");
 }
 
 #[test]
@@ -238,7 +238,7 @@ fn a_guard_whose_connection_was_swapped_kills_the_session_that_holds_the_lock() 
     mem::swap(&mut *guard, &mut other);
     assert!(!guard.still_holds().unwrap());
     let failed = guard.release().err().unwrap();
-    assert!(matches!(failed.error, NamedLockError::ConnectionSwapped { ended: true, .. }), "{failed:?}");
+    assert_matches!(failed.error, NamedLockError::ConnectionSwapped { ended: true, .. }, "{failed:?}");
     assert_free_soon(&name);
 }
 
@@ -251,7 +251,7 @@ fn a_guards_connection_allows_sections_on_other_locks_but_not_on_the_guarded_loc
     assert_eq!(both.unwrap(), (Some(own_id), Some(own_id)));
     assert_free(&other);
     let again = guard.with_named_lock(&name, AMPLE_TIME, |_| Ok::<_, NamedLockError>(()));
-    assert!(matches!(again, Err(NamedLockError::AlreadyHeld { .. })), "{again:?}");
+    assert_matches!(again, Err(NamedLockError::AlreadyHeld { .. }));
     guard.release().expect("the guard's lock was not touched");
     assert_free(&name);
 }
@@ -262,7 +262,7 @@ fn acquiring_an_already_held_lock_fails_unless_reentrant_and_leaves_it_held() {
     let mut conn = connect();
     assert_eq!(get_lock(&mut conn, &name, 0), Some(1));
     let (mut conn, error) = lock(&name).acquire(conn).unwrap_err().into_parts();
-    assert!(matches!(error, NamedLockError::AlreadyHeld { .. }), "{error:?}");
+    assert_matches!(error, NamedLockError::AlreadyHeld { .. });
     assert_eq!(holder(&name), Some(id(&mut conn)));
     let guard = lock(&name).reentrant().acquire(conn).unwrap();
     let mut conn = guard.release().unwrap();
@@ -281,7 +281,7 @@ fn one_guard_holds_several_locks() {
     release_lock(&mut *guard, &names[1]);
     assert!(!guard.still_holds().unwrap());
     let failed = guard.release().err().unwrap();
-    assert!(matches!(&failed.error, NamedLockError::Lost { name, .. } if name.as_str() == names[1]), "{failed:?}");
+    assert_matches!(&failed.error, NamedLockError::Lost { name, .. } if name.as_str() == names[1], "{failed:?}");
     names.iter().for_each(|name| assert_free(name));
 }
 
@@ -291,19 +291,19 @@ fn acquire_returns_the_connection_after_an_invalid_idle_limit_an_open_transactio
     let own_id = id(&mut conn);
 
     let (mut conn, error) = lock(&name).idle_limit(Duration::ZERO).acquire(conn).unwrap_err().into_parts();
-    assert!(matches!(error, NamedLockError::InvalidIdleLimit(_)), "{error:?}");
+    assert_matches!(error, NamedLockError::InvalidIdleLimit(_));
     assert_eq!(id(&mut conn), own_id);
 
     begin(&mut conn).unwrap();
     let (mut conn, error) = lock(&name).acquire(conn).unwrap_err().into_parts();
-    assert!(matches!(error, NamedLockError::OpenTransaction { depth: 1, .. }), "{error:?}");
+    assert_matches!(error, NamedLockError::OpenTransaction { depth: 1, .. });
     assert_eq!(id(&mut conn), own_id);
     AnsiTransactionManager::rollback_transaction(&mut conn).expect("the transaction is still open");
 
     kill(own_id);
     wait_until("the killed session to be gone", || !is_alive(own_id));
     let (mut conn, error) = lock(&name).acquire(conn).unwrap_err().into_parts();
-    assert!(matches!(error, NamedLockError::Broken { .. }), "{error:?}");
+    assert_matches!(error, NamedLockError::Broken { .. });
     assert!(sql_query("DO 0").execute(&mut conn).is_err(), "the dead connection is returned");
     assert_free(&name);
 }

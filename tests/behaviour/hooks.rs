@@ -2,6 +2,7 @@
 //! around every statement, including the crate's own.
 
 use std::{
+    assert_matches,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::{
         Arc,
@@ -68,7 +69,7 @@ fn a_hook_panic_during_a_refused_re_entry_kills_the_outer_sections_session() {
         assert!(diesel::sql_query("DO 0").execute(conn).is_err(), "the outer section can still write");
         Ok(())
     });
-    assert!(matches!(outcome, Err(NamedLockError::Lost { .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::Lost { .. }));
     assert_free_soon(&name);
 }
 

@@ -2,7 +2,7 @@
 //! client.
 
 use std::{
-    mem,
+    assert_matches, mem,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::{
         Arc,
@@ -122,10 +122,7 @@ fn assert_waiter_gets_lock_after_partition(
         // Close the partitioned connection, so that the holder's section stops waiting and returns.
         network.close();
         let outcome = (outcome, partitioned.join().unwrap());
-        assert!(
-            matches!(outcome, (Ok(waited), Err(NamedLockError::Lost { .. })) if waited < IDLE_LIMIT + MARGIN),
-            "{outcome:?}"
-        );
+        assert_matches!(outcome, (Ok(waited), Err(NamedLockError::Lost { .. })) if waited < IDLE_LIMIT + MARGIN);
     });
 }
 
@@ -230,7 +227,7 @@ fn a_section_that_is_idle_beyond_the_limit_loses_its_lock() {
         wait_until("the server to end the idle session", || holder(&name).is_none());
         Outcome::Ok(())
     });
-    assert!(matches!(outcome, Err(NamedLockError::Lost { .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::Lost { .. }));
 }
 
 #[test]
@@ -295,7 +292,7 @@ fn the_timeouts_of_a_connection_that_was_swapped_in_are_left_alone() {
         mem::swap(conn, &mut other);
         Outcome::Ok(())
     });
-    assert!(matches!(outcome, Err(NamedLockError::ConnectionSwapped { .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::ConnectionSwapped { .. }));
     assert_eq!(timeouts(&mut conn), before);
 }
 
@@ -359,7 +356,7 @@ fn a_section_with_an_idle_limit_is_refused_in_a_transaction_without_a_query() {
     conn.transaction(|conn| {
         let refused = |conn: &mut DbConnection| {
             let outcome = limited_to(AMPLE_TIME, &name).run(conn, |_| Outcome::Ok(()));
-            assert!(matches!(outcome, Err(NamedLockError::OpenTransaction { .. })), "{outcome:?}");
+            assert_matches!(outcome, Err(NamedLockError::OpenTransaction { .. }));
         };
         assert_eq!(round_trips_of(conn, refused), (0, 0));
         QueryResult::Ok(())

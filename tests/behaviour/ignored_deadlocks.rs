@@ -1,6 +1,6 @@
 //! Tests a locked transaction whose closure ignores an error.
 
-use std::cell::RefCell;
+use std::{assert_matches, cell::RefCell};
 
 use diesel::{connection::SimpleConnection, prelude::*, sql_query};
 use diesel_named_lock::{NamedLock, NamedLockError, pool::NamedLockPool};
@@ -31,7 +31,7 @@ fn assert_ignored_deadlock_fails(send: fn(&mut DbConnection, &str) -> QueryResul
             Ok(())
         });
         let error = result.unwrap_err();
-        assert!(matches!(error, NamedLockError::TransactionAborted { .. }), "{error:?}");
+        assert_matches!(error, NamedLockError::TransactionAborted { .. });
         assert!(error.work_ran() && !error.is_transient() && error.to_string().contains("later writes may be stored"));
         assert!(!deadlock.is_first_write_stored());
         assert_free(&name);
@@ -57,7 +57,7 @@ fn with_the_applications_own_hook_a_transaction_still_fails_after_a_deadlock_of_
         deadlock.start_rival();
         Ok(sql_query(deadlock.losing_write()).execute(conn).is_err())
     });
-    assert!(matches!(result, Err(NamedLockError::TransactionAborted { .. })), "{result:?}");
+    assert_matches!(result, Err(NamedLockError::TransactionAborted { .. }));
 }
 
 #[test]
@@ -106,7 +106,7 @@ fn a_transaction_fails_if_its_closure_ignores_an_outdated_snapshot() {
             Ok(())
         });
         assert!(!conflict.borrow_mut().is_first_write_stored());
-        assert!(matches!(result, Err(NamedLockError::TransactionAborted { .. })), "{result:?}");
+        assert_matches!(result, Err(NamedLockError::TransactionAborted { .. }));
     }
 }
 
@@ -128,16 +128,18 @@ fn ignore_timeout(server: &Server, last: &str) -> (Result<(), NamedLockError>, b
 fn by_default_a_transaction_commits_if_its_closure_ignores_a_timeout() {
     for last in ["DO 0", "DROP TABLE IF EXISTS no_such_table"] {
         let outcome = ignore_timeout(server(), last);
-        assert!(matches!(outcome, (Ok(()), true)), "{last}: {outcome:?}");
+        assert_matches!(outcome, (Ok(()), true), "{last}");
     }
 }
 
 mod special_servers {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
     fn a_transaction_fails_if_its_closure_ignores_a_timeout_that_rolls_it_back() {
         let outcome = ignore_timeout(&server_that_rolls_back_on_timeout(), "DO 0");
-        assert!(matches!(outcome, (Err(NamedLockError::TransactionAborted { .. }), false)), "{outcome:?}");
+        assert_matches!(outcome, (Err(NamedLockError::TransactionAborted { .. }), false));
     }
 }

@@ -2,7 +2,7 @@
 //! `false` from `has_broken`.
 
 use std::{
-    mem,
+    assert_matches, mem,
     panic::{AssertUnwindSafe, catch_unwind},
 };
 
@@ -24,7 +24,7 @@ fn the_pool_stays_usable_after_an_idle_limit_could_not_be_set() {
         .get()
         .unwrap()
         .with_named_lock(unique_name("outer"), AMPLE_TIME, |conn| QueryResult::Ok(limited.section(conn, |_| ())));
-    assert!(matches!(outer, Ok(Err(NamedLockError::Interrupted { .. }))), "{outer:?}");
+    assert_matches!(outer, Ok(Err(NamedLockError::Interrupted { .. })));
     assert_usable(&pool);
 }
 
@@ -38,7 +38,7 @@ fn the_pool_stays_usable_after_a_swapped_out_holder_could_not_be_killed() {
         mem::swap(conn, &mut other);
         Ok(())
     });
-    assert!(matches!(outcome, Err(NamedLockError::ConnectionSwapped { source: Some(_), .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::ConnectionSwapped { source: Some(_), .. }));
     drop(conn);
     assert_usable(&pool);
 }

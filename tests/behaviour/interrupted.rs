@@ -1,6 +1,7 @@
 //! Tests sections whose statements are killed, exceed a time limit, or become the victim of a deadlock.
 
 use std::{
+    assert_matches,
     sync::{
         Barrier,
         atomic::{AtomicBool, Ordering},
@@ -112,7 +113,7 @@ fn an_interrupted_wait_is_not_reported_as_a_timeout_with_max_error_count_zero() 
     wait_until_waiting(own_id);
     kill_query(own_id);
     let outcome = waiter.join().unwrap();
-    assert!(matches!(outcome, Err(NamedLockError::Interrupted { .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::Interrupted { .. }));
 }
 
 /// Acquires `first` and then `second`, and retries after each deadlock. Two threads call this with the names in
@@ -257,7 +258,7 @@ fn run_under_kill_query(lock: &NamedLock, work: impl Fn(&mut DbConnection) -> Qu
         assert_free_soon(name);
         // Now that no more queries are killed, the connection must either work or be reported as `Broken`.
         let after: Outcome<()> = lock.run(&mut conn, |_| Ok(()));
-        assert!(matches!(after, Ok(()) | Err(NamedLockError::Broken { .. })), "{after:?}");
+        assert_matches!(after, Ok(()) | Err(NamedLockError::Broken { .. }));
         assert_free_soon(name);
     }
     println!("{counts:?}");
@@ -324,7 +325,7 @@ fn kill_query_in_a_re_entrant_section_leaves_the_outer_lock_held() {
             Ok(())
         });
         // `Lost` is acceptable, because the last `KILL QUERY` may have interrupted the outer release.
-        assert!(matches!(outcome, Ok(()) | Err(NamedLockError::Lost { .. })), "{outcome:?}");
+        assert_matches!(outcome, Ok(()) | Err(NamedLockError::Lost { .. }));
         assert_free_soon(lock.names()[0].as_str());
     });
 }
@@ -353,7 +354,7 @@ fn a_session_that_cannot_release_its_lock_is_killed_despite_repeated_kill_query(
                     Ok(())
                 });
                 stop.store(true, Ordering::Relaxed);
-                assert!(matches!(outcome, Err(NamedLockError::Lost { .. })), "{outcome:?}");
+                assert_matches!(outcome, Err(NamedLockError::Lost { .. }));
                 assert!(proxy.interrupted() > 0, "the release was not refused");
             });
             assert_free_soon(&name);

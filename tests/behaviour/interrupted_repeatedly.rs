@@ -1,7 +1,7 @@
 //! Interrupts each statement of a section several times in a row, as `KILL QUERY` would. The section must return the
 //! right result, and must not kill a healthy session.
 
-use std::{mem, thread, time::Duration};
+use std::{assert_matches, mem, thread, time::Duration};
 
 use diesel::{connection::SimpleConnection, prelude::*};
 use diesel_named_lock::{NamedLock, NamedLockError, NamedLockExt};
@@ -181,7 +181,7 @@ fn an_interrupted_inner_acquire_does_not_affect_the_outer_section() {
             interrupted.interrupt()?;
             let inner: Outcome<()> =
                 conn.with_named_lock(&*interrupted.other_name, AMPLE_TIME, |_| unreachable!("interrupted"));
-            assert!(matches!(inner, Err(NamedLockError::Interrupted { .. })), "{} times: {inner:?}", interrupted.times);
+            assert_matches!(inner, Err(NamedLockError::Interrupted { .. }), "{} times", interrupted.times);
             assert_eq!(holder(&interrupted.name), Some(own_id));
             Ok(())
         });
@@ -201,10 +201,10 @@ fn an_acquire_interrupted_after_the_grant_kills_the_session_and_loses_the_outer_
     let outer: Outcome<()> = conn.with_named_lock(outer_name, AMPLE_TIME, |conn| {
         proxy.interrupt_after("GET_LOCK");
         let inner: Outcome<()> = conn.with_named_lock(name, AMPLE_TIME, |_| unreachable!("interrupted"));
-        assert!(matches!(inner, Err(NamedLockError::Broken { .. })), "{inner:?}");
+        assert_matches!(inner, Err(NamedLockError::Broken { .. }));
         Ok(())
     });
-    assert!(matches!(outer, Err(NamedLockError::Lost { .. })), "{outer:?}");
+    assert_matches!(outer, Err(NamedLockError::Lost { .. }));
     assert_eq!(proxy.interrupted(), 1);
     wait_until("the session to be gone", || !is_alive(own_id));
     assert_free_soon(name);
@@ -231,7 +231,7 @@ fn a_re_entrant_acquire_interrupted_after_the_grant_releases_the_lock_and_keeps_
                 });
                 lock.run(conn, |_| unreachable!("interrupted"))
             });
-            assert!(matches!(inner, Err(NamedLockError::Interrupted { .. })), "{inner:?}");
+            assert_matches!(inner, Err(NamedLockError::Interrupted { .. }));
             assert_eq!((proxy.interrupted(), holder(name), holder(outer_name)), (1, None, Some(own_id)));
         }
         lock.run(conn, |_| Ok(()))
@@ -252,7 +252,7 @@ fn a_release_interrupted_after_taking_effect_returns_lost_and_keeps_the_session(
         proxy.interrupt_after("RELEASE_LOCK");
         Ok(())
     });
-    assert!(matches!(outcome, Err(NamedLockError::Lost { source: Some(_), .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::Lost { source: Some(_), .. }));
     assert_eq!((proxy.interrupted(), holder(name), id(&mut conn)), (1, None, own_id));
 }
 
@@ -269,14 +269,14 @@ fn an_inner_section_that_runs_out_of_attempts_breaks_the_connection_and_loses_th
         proxy.interrupt(INTERRUPTS, "IS_USED_LOCK");
         let inner: Outcome<()> = lock.run(conn, |_| unreachable!("interrupted"));
         proxy.interrupt(0, "");
-        assert!(matches!(inner, Err(NamedLockError::Broken { .. })), "{inner:?}");
+        assert_matches!(inner, Err(NamedLockError::Broken { .. }));
         Ok(())
     });
-    assert!(matches!(outer, Err(NamedLockError::Lost { .. })), "{outer:?}");
+    assert_matches!(outer, Err(NamedLockError::Lost { .. }));
     assert_free_soon(&outer_name);
     assert_free_soon(lock.names()[0].as_str());
     let next = conn.with_named_lock(&*outer_name, AMPLE_TIME, |_| Outcome::Ok(()));
-    assert!(matches!(next, Err(NamedLockError::Broken { .. })), "{next:?}");
+    assert_matches!(next, Err(NamedLockError::Broken { .. }));
 }
 
 /// The proxy first interrupts every attempt to release the lock, which makes the crate kill its session. The proxy then
@@ -294,10 +294,7 @@ fn a_session_that_cannot_release_is_killed_although_the_kill_is_interrupted() {
             interrupted.proxy.interrupt(RELEASES + times, "RELEASE");
             Ok(())
         });
-        assert!(
-            matches!(outcome, Err(NamedLockError::Lost { source: Some(_), .. })),
-            "interrupted {times} times: {outcome:?}"
-        );
+        assert_matches!(outcome, Err(NamedLockError::Lost { source: Some(_), .. }), "interrupted {times} times");
         assert_eq!(interrupted.proxy.interrupted(), RELEASES + times);
         wait_until("the session to be gone", || !is_alive(own_id));
         assert_free(&interrupted.name);
@@ -315,9 +312,10 @@ fn a_transaction_left_open_is_reported_although_its_rollback_is_interrupted() {
                 begin(conn)?;
                 interrupted.interrupt_at(sql)
             });
-            assert!(
-                matches!(outcome, Err(NamedLockError::TransactionLeftOpen { depth: Some(1), .. })),
-                "`{sql}` interrupted {} times: {outcome:?}",
+            assert_matches!(
+                outcome,
+                Err(NamedLockError::TransactionLeftOpen { depth: Some(1), .. }),
+                "`{sql}` interrupted {} times",
                 interrupted.times
             );
             assert_eq!(conn.transaction(|conn| QueryResult::Ok(id(conn))), Ok(own_id));
@@ -336,9 +334,10 @@ fn a_swapped_out_session_is_killed_although_the_kill_is_interrupted() {
                 mem::swap(conn, &mut spare);
                 interrupted.interrupt_at(sql)
             });
-            assert!(
-                matches!(outcome, Err(NamedLockError::ConnectionSwapped { ended: true, source: None, .. })),
-                "`{sql}` interrupted {} times: {outcome:?}",
+            assert_matches!(
+                outcome,
+                Err(NamedLockError::ConnectionSwapped { ended: true, source: None, .. }),
+                "`{sql}` interrupted {} times",
                 interrupted.times
             );
             assert_eq!(id(conn), own_id);
@@ -360,9 +359,10 @@ fn the_transaction_of_a_swapped_in_connection_stays_open_despite_interruptions()
             mem::swap(conn, &mut spare);
             interrupted.interrupt()
         });
-        assert!(
-            matches!(outcome, Err(NamedLockError::ConnectionSwapped { ended: true, .. })),
-            "interrupted {} times: {outcome:?}",
+        assert_matches!(
+            outcome,
+            Err(NamedLockError::ConnectionSwapped { ended: true, .. }),
+            "interrupted {} times",
             interrupted.times
         );
         let rows = format!("SELECT COUNT(*) AS number FROM {table} WHERE a = {}", interrupted.times);

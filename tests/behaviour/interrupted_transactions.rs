@@ -1,6 +1,6 @@
 //! Tests transactions whose `COMMIT` or `ROLLBACK` is interrupted several times in a row, as by `KILL QUERY`.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use diesel::{
     connection::SimpleConnection,
@@ -39,7 +39,7 @@ fn interrupted(times: u32, outcome: Result<(), Error>) -> Result<(), Error> {
 fn an_interrupted_rollback_keeps_the_session_and_returns_the_closures_error() {
     for times in INTERRUPTION_COUNTS {
         let result = interrupted(times, Err(Error::NotFound));
-        assert!(matches!(result, Err(Error::NotFound)), "interrupted {times} times: {result:?}");
+        assert_matches!(result, Err(Error::NotFound), "interrupted {times} times");
     }
 }
 
@@ -55,7 +55,7 @@ fn a_failed_rollback_to_a_savepoint_is_reported_instead_of_the_closures_error() 
         proxy.interrupt(1, "ROLLBACK TO");
         Err(Error::NotFound)
     });
-    assert!(matches!(result, Err(Error::DatabaseError(..))), "{result:?}");
+    assert_matches!(result, Err(Error::DatabaseError(..)));
 }
 
 #[test]
@@ -103,7 +103,7 @@ fn interrupt_closures_rollback(
     conn.batch_execute(&format!("INSERT INTO {table} VALUES (2)")).expect("a plain statement");
     assert_eq!(number(&mut connect(), &rows), Some(1), "{context}");
     let refused = conn.transaction(|_| QueryResult::Ok(()));
-    assert!(matches!(refused, Err(Error::BrokenTransactionManager)), "{context}: {refused:?}");
+    assert_matches!(refused, Err(Error::BrokenTransactionManager), "{context}");
     drop(conn);
     assert_ne!(id(&mut pool.get().expect("another connection")), session, "{context}: the pool keeps it");
     section.expect("the closure ran")
@@ -114,8 +114,8 @@ fn an_interrupted_rollback_inside_the_closure_is_reported_and_keeps_the_session(
     for (times, sql) in INTERRUPTION_COUNTS.into_iter().flat_map(|times| [(times, ""), (times, "ROLLBACK")]) {
         let Section { value, error, .. } = interrupt_closures_rollback(times, sql, Err);
         // The closure's value is the error of the interrupted `ROLLBACK`, rather than `NotFound`.
-        assert!(matches!(value, Err(Error::DatabaseError(DatabaseErrorKind::Unknown, _))), "{value:?}");
-        assert!(matches!(error, Some(NamedLockError::TransactionLeftOpen { depth: None, .. })), "{error:?}");
+        assert_matches!(value, Err(Error::DatabaseError(DatabaseErrorKind::Unknown, _)));
+        assert_matches!(error, Some(NamedLockError::TransactionLeftOpen { depth: None, .. }));
     }
 }
 
@@ -124,6 +124,6 @@ fn a_closure_that_ignores_its_failed_rollback_gets_transaction_left_open() {
     for times in INTERRUPTION_COUNTS {
         let outcome = interrupt_closures_rollback(times, "ROLLBACK", |_| Ok(())).into_result();
         let result = outcome.map_err(NamedLockError::from);
-        assert!(matches!(result, Err(NamedLockError::TransactionLeftOpen { depth: None, .. })), "{result:?}");
+        assert_matches!(result, Err(NamedLockError::TransactionLeftOpen { depth: None, .. }));
     }
 }

@@ -1,6 +1,7 @@
 //! Tests `keep_alive_while`, which pings a connection during a long-running closure that doesn't use the connection.
 
 use std::{
+    assert_matches,
     panic::{AssertUnwindSafe, catch_unwind},
     thread,
     time::{Duration, Instant},
@@ -31,7 +32,7 @@ const LONG_INTERVAL: Duration = PATIENCE.saturating_add(AMPLE_TIME);
 #[track_caller]
 fn assert_lost<T>(section: Outcome<Section<T>>) -> T {
     let section = section.expect("the work has run");
-    assert!(matches!(section.error, Some(NamedLockError::Lost { .. })), "{:?}", section.error);
+    assert_matches!(section.error, Some(NamedLockError::Lost { .. }));
     section.value
 }
 

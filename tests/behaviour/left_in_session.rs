@@ -1,6 +1,8 @@
 //! Tests closures that leave table locks or result sets in their session. The section must still free its named lock,
 //! and it does not remove the table locks.
 
+use std::assert_matches;
+
 use diesel::{connection::SimpleConnection, prelude::*, r2d2::Pool, sql_query};
 use diesel_named_lock::{NamedLockError, NamedLockExt, pool::CleanSessions};
 
@@ -54,7 +56,7 @@ fn the_lock_is_freed_even_if_execute_leaves_result_sets_unread() {
     let outcome: Result<_, NamedLockError> = conn.with_named_lock(&name, AMPLE_TIME, |conn| {
         Ok(sql_query(format!("CALL {procedure}()")).execute(conn).map(drop)?)
     });
-    assert!(matches!(outcome, Ok(()) | Err(NamedLockError::Lost { .. })), "{outcome:?}");
+    assert_matches!(outcome, Ok(()) | Err(NamedLockError::Lost { .. }));
     drop(conn);
     assert_free_soon(&name);
 }

@@ -1,5 +1,7 @@
 //! Tests transactions that the closure leaves open and that are hard to roll back.
 
+use std::assert_matches;
+
 use diesel::{connection::SimpleConnection, prelude::*};
 use diesel_named_lock::{NamedLockError, NamedLockExt};
 use url::Url;
@@ -19,10 +21,7 @@ fn nested_transactions_left_open_after_ddl_are_reported_and_the_session_survives
             conn.batch_execute(&format!("CREATE TABLE {table} (a INT) ENGINE = InnoDB"))?;
             Ok(())
         });
-        assert!(
-            matches!(outcome, Err(NamedLockError::TransactionLeftOpen { depth, .. }) if depth == Some(levels)),
-            "{levels}: {outcome:?}"
-        );
+        assert_matches!(outcome, Err(NamedLockError::TransactionLeftOpen { depth, .. }) if depth == Some(levels), "{levels}");
         assert_free(&name);
         assert_eq!(conn.transaction(|conn| QueryResult::Ok(id(conn))), Ok(own_id), "{levels}");
     }
@@ -52,7 +51,7 @@ fn a_rollback_that_the_accounts_limit_refuses_kills_the_session_and_frees_the_lo
         assert_eq!(holder(&name), Some(id(conn)));
         Ok(())
     });
-    assert!(matches!(outcome, Err(NamedLockError::Lost { source: Some(_), .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::Lost { source: Some(_), .. }));
     assert_free_soon(&name);
     // Check that the session was killed rather than left to expire. If the session were still alive, this statement
     // would fail with the `max_queries_per_hour` error.

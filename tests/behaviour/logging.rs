@@ -1,5 +1,7 @@
 //! Tests what a section logs.
 
+use std::assert_matches;
+
 use diesel::result::Error;
 use diesel_named_lock::{NamedLockError, NamedLockExt};
 use log::Level;
@@ -33,7 +35,7 @@ fn a_lock_error_hidden_by_the_closures_error_is_logged_at_warn() {
             release_lock(conn, &name);
             Err(Error::NotFound.into())
         });
-        assert!(matches!(outcome, Err(NamedLockError::Database(Error::NotFound))));
+        assert_matches!(outcome, Err(NamedLockError::Database(Error::NotFound)));
     });
     let warning = entries.iter().find(|entry| entry.level == Level::Warn).unwrap_or_else(|| panic!("{entries:?}"));
     assert!(warning.text.contains(&format!("named lock `{name}` was lost")), "{warning:?}");
@@ -47,7 +49,7 @@ fn a_lost_lock_and_a_transaction_left_open_are_both_logged_at_warn() {
             release_lock(conn, &name);
             Ok(begin(conn)?)
         });
-        assert!(matches!(outcome, Err(NamedLockError::Lost { .. })));
+        assert_matches!(outcome, Err(NamedLockError::Lost { .. }));
     });
     let texts = ["left a transaction open", "was lost"];
     for text in texts {
@@ -78,7 +80,7 @@ fn trying_a_busy_lock_logs_no_warning() {
     let _elsewhere = hold_elsewhere(&name);
     let entries = logged(|| {
         let outcome: Result<Option<()>, NamedLockError> = conn.try_with_named_lock(&name, |_| Ok(()));
-        assert!(matches!(outcome, Ok(None)));
+        assert_matches!(outcome, Ok(None));
     });
     assert!(entries.iter().all(|entry| entry.level == Level::Debug), "{entries:?}");
 }

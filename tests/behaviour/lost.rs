@@ -2,7 +2,7 @@
 //! another.
 
 use std::{
-    mem,
+    assert_matches, mem,
     panic::{AssertUnwindSafe, catch_unwind},
     time::Duration,
 };
@@ -51,7 +51,7 @@ fn a_server_that_prepares_no_more_statements_can_still_kill_the_session() {
     let (mut conn, mut admin) = (connect_to(&server), connect_to(&server));
     let outcome: Outcome<()> =
         conn.with_named_lock(&name, AMPLE_TIME, |_| Ok(admin.batch_execute("SET GLOBAL max_prepared_stmt_count = 0")?));
-    assert!(matches!(outcome, Err(NamedLockError::Lost { source: Some(_), .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::Lost { source: Some(_), .. }));
     admin.batch_execute("SET GLOBAL max_prepared_stmt_count = 1000").unwrap();
     wait_until("the lock to be free", || get_lock(&mut admin, &name, 0) == Some(1));
 }
@@ -67,7 +67,7 @@ fn the_section_method_returns_the_closures_value_although_the_session_was_killed
     });
     let section = section.unwrap();
     assert_eq!(section.value, "precious");
-    assert!(matches!(section.error, Some(NamedLockError::Lost { .. })), "{:?}", section.error);
+    assert_matches!(section.error, Some(NamedLockError::Lost { .. }));
 }
 
 #[test]
@@ -80,7 +80,7 @@ fn the_closures_error_takes_precedence_over_a_lost_lock() {
             sql_query("SELECT 1").execute(conn)?;
         }
     });
-    assert!(matches!(outcome, Err(NamedLockError::Database(_))), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::Database(_)));
     assert_free_soon(&name);
     drop(conn);
     assert_healthy(&pool, &name);
@@ -97,7 +97,7 @@ fn a_session_killed_with_a_transaction_open_returns_lost() {
         wait_until("the killed session to be gone", || !is_alive(own_id));
         Ok(())
     });
-    assert!(matches!(outcome, Err(NamedLockError::Lost { source: Some(_), .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::Lost { source: Some(_), .. }));
     assert_free(&name);
     drop(conn);
     assert_healthy(&pool, &name);
@@ -125,7 +125,7 @@ fn releasing_the_lock_with_raw_sql_returns_lost_and_keeps_the_session() {
     let mut conn = pool.get().unwrap();
     let before = id(&mut conn);
     let outcome: Outcome<_> = conn.with_named_lock(&name, AMPLE_TIME, |conn| Ok(release_lock(conn, &name)));
-    assert!(matches!(outcome, Err(NamedLockError::Lost { source: None, .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::Lost { source: None, .. }));
     assert_free(&name);
     drop(conn);
     assert_healthy(&pool, &name);
@@ -140,7 +140,7 @@ fn a_lock_taken_over_by_another_session_is_reported_lost_and_not_released() {
         release_lock(conn, &name);
         Ok(get_lock(&mut new_holder, &name, 0))
     });
-    assert!(matches!(outcome, Err(NamedLockError::Lost { .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::Lost { .. }));
     assert_eq!(holder(&name), Some(id(&mut new_holder)));
 }
 
@@ -174,7 +174,7 @@ fn a_replaced_pooled_connection_is_killed_even_if_another_caller_has_checked_it_
         assert_eq!(holder(&name), Some(id(of_other_caller.insert(pool.get().unwrap()))));
         Ok(())
     });
-    assert!(matches!(outcome, Err(NamedLockError::ConnectionSwapped { ended: true, .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::ConnectionSwapped { ended: true, .. }));
     assert!(of_other_caller.unwrap().batch_execute("DO 0").is_err());
 }
 
@@ -198,10 +198,7 @@ fn a_connection_replaced_in_the_closure_is_reported() {
         wait_until("the session that was replaced to end", || holder(&name).is_none());
         Ok(())
     });
-    assert!(
-        matches!(outcome, Err(NamedLockError::ConnectionSwapped { ended: false, source: None, .. })),
-        "{outcome:?}"
-    );
+    assert_matches!(outcome, Err(NamedLockError::ConnectionSwapped { ended: false, source: None, .. }));
     assert_free(&name);
     drop(conn);
     assert_healthy(&pool, &name);
@@ -220,7 +217,7 @@ fn a_swapped_in_connection_keeps_its_own_transaction_and_its_own_locks() {
         mem::swap(conn, &mut other);
         Ok(())
     });
-    assert!(matches!(outcome, Err(NamedLockError::ConnectionSwapped { .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::ConnectionSwapped { .. }));
     assert_eq!(number(&mut conn, &format!("SELECT COUNT(*) AS number FROM {table}")), Some(1), "not rolled back");
     assert_eq!(holder(&others_lock), Some(id(&mut conn)));
     assert_free(&name);
@@ -232,7 +229,7 @@ fn a_connection_marked_as_broken_is_refused_before_the_closure_runs() {
     let (mut conn, name) = (connect(), unique_name("broken"));
     AnsiTransactionManager::transaction_manager_status_mut(&mut conn).set_in_error();
     let outcome: Outcome<()> = conn.with_named_lock(&name, AMPLE_TIME, |_| unreachable!("refused"));
-    assert!(matches!(outcome, Err(NamedLockError::Broken { .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::Broken { .. }));
     assert!(outcome.unwrap_err().is_transient(), "another connection will do");
     assert_free(&name);
 }
@@ -247,7 +244,7 @@ fn a_dead_connection_returns_broken_and_the_pool_replaces_it() {
         kill(own_id);
         wait_until("the killed session to be gone", || !is_alive(own_id));
         let outcome: Outcome<()> = lock.run(&mut conn, |_| unreachable!("refused"));
-        assert!(matches!(outcome, Err(NamedLockError::Broken { .. })), "{outcome:?}");
+        assert_matches!(outcome, Err(NamedLockError::Broken { .. }));
         drop(conn);
         assert_healthy(&pool, &name);
     }
@@ -263,7 +260,7 @@ fn a_swapped_out_session_that_no_longer_holds_the_lock_is_not_killed() {
         mem::swap(conn, &mut other);
         Ok(())
     });
-    assert!(matches!(outcome, Err(NamedLockError::ConnectionSwapped { ended: false, .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::ConnectionSwapped { ended: false, .. }));
     assert!(is_alive(own_id));
 }
 
@@ -303,7 +300,7 @@ fn a_swap_in_a_re_entrant_section_is_reported_and_leaves_the_outer_lock_held() {
         mem::swap(conn, &mut other);
         Ok(())
     });
-    assert!(matches!(outcome, Err(NamedLockError::ConnectionSwapped { ended: false, .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::ConnectionSwapped { ended: false, .. }));
     assert_eq!(holder(&name), Some(own_id), "a lock taken by hand is not ours to release");
 }
 
@@ -314,7 +311,7 @@ fn the_connection_stays_usable_after_a_lost_lock_with_a_transaction_left_open() 
         begin(conn)?;
         Ok(release_lock(conn, &name))
     });
-    assert!(matches!(outcome, Err(NamedLockError::Lost { .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::Lost { .. }));
     conn.transaction(|conn| sql_query("DO 0").execute(conn)).expect("no transaction is open");
 }
 
@@ -328,7 +325,7 @@ fn the_closures_error_takes_precedence_over_a_failed_rollback() {
         wait_until("the killed session to be gone", || !is_alive(own_id));
         Err(NamedLockError::Database(Error::NotFound))
     });
-    assert!(matches!(outcome, Err(NamedLockError::Database(Error::NotFound))), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::Database(Error::NotFound)));
     assert_free(&name);
 }
 
@@ -345,14 +342,14 @@ fn a_loss_hidden_by_a_failed_commit_is_logged_once_and_reported_by_section() {
     };
     let entries = logged(|| {
         let outcome = connect().with_named_lock_transaction(&name, AMPLE_TIME, work);
-        assert!(matches!(outcome, Err(NamedLockError::Database(_))), "{outcome:?}");
+        assert_matches!(outcome, Err(NamedLockError::Database(_)));
     });
     let warnings: Vec<_> = entries.iter().filter(|entry| entry.level == Level::Warn).collect();
-    assert!(matches!(warnings.as_slice(), [warning] if warning.text.contains("was lost")), "{entries:?}");
+    assert_matches!(warnings.as_slice(), [warning] if warning.text.contains("was lost"), "{entries:?}");
 
     let lock = NamedLock::new(&name).unwrap().timeout(AMPLE_TIME);
     let section = lock.section(&mut connect(), |conn| conn.transaction(work)).unwrap();
-    assert!(matches!(section.value, Err(NamedLockError::Database(_))), "{:?}", section.value);
-    assert!(matches!(section.error, Some(NamedLockError::Lost { .. })), "{:?}", section.error);
+    assert_matches!(section.value, Err(NamedLockError::Database(_)));
+    assert_matches!(section.error, Some(NamedLockError::Lost { .. }));
     assert_free(&name);
 }

@@ -1,6 +1,6 @@
 //! Tests lock names. A valid name must identify one lock on the server, and an invalid name must never be sent.
 
-use std::{borrow::Cow, str::FromStr, time::Duration};
+use std::{assert_matches, borrow::Cow, str::FromStr, time::Duration};
 
 use diesel::connection::SimpleConnection;
 use diesel_named_lock::{InvalidName, LockName, NamedLock, NamedLockError, NamedLockExt};
@@ -66,7 +66,7 @@ fn bad_names_are_refused_before_any_io() {
     let too_long = "x".repeat(65);
     for bad in ["", &too_long, "lock🔒", "nul\0"] {
         let outcome: Result<(), NamedLockError> = conn.with_named_lock(bad, AMPLE_TIME, |_| unreachable!("refused"));
-        assert!(matches!(outcome, Err(NamedLockError::InvalidName(_))), "{bad:?}: {outcome:?}");
+        assert_matches!(outcome, Err(NamedLockError::InvalidName(_)), "{bad:?}");
     }
 }
 
@@ -157,10 +157,10 @@ fn texts_that_differ_never_share_a_lock_once_hashed() {
 fn scopes_keep_names_apart() {
     assert_eq!(LockName::scoped("shop", "stock").unwrap().as_str(), "shop:stock");
     assert_eq!(LockName::scoped("shop", "a:b").unwrap().as_str(), "shop:a:b");
-    assert!(matches!(LockName::scoped("shop:a", "b"), Err(InvalidName::Scope { .. })), "would be shop:a:b, too");
-    assert!(matches!(LockName::scoped("", "stock"), Err(InvalidName::Scope { .. })));
+    assert_matches!(LockName::scoped("shop:a", "b"), Err(InvalidName::Scope { .. }), "would be shop:a:b, too");
+    assert_matches!(LockName::scoped("", "stock"), Err(InvalidName::Scope { .. }));
     assert_eq!(LockName::scoped("shop", ""), Err(InvalidName::Empty));
-    assert!(matches!(LockName::scoped("shop", &"x".repeat(60)), Err(InvalidName::TooLong { chars: 65, .. })));
+    assert_matches!(LockName::scoped("shop", &"x".repeat(60)), Err(InvalidName::TooLong { chars: 65, .. }));
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Tests how this crate handles problems that users of named locks in other languages run into.
 
 use std::{
+    assert_matches,
     sync::mpsc,
     thread,
     time::{Duration, Instant},
@@ -48,10 +49,7 @@ fn row_lock_timeouts_and_named_lock_timeouts_are_different_errors() {
     };
 
     let row_lock = sell().unwrap_err();
-    assert!(
-        matches!(row_lock, NamedLockError::Database(Error::DatabaseError(DatabaseErrorKind::Unknown, _))),
-        "{row_lock:?}"
-    );
+    assert_matches!(row_lock, NamedLockError::Database(Error::DatabaseError(DatabaseErrorKind::Unknown, _)));
     assert!(!row_lock.is_timeout() && !row_lock.is_transient());
     assert_free(&name);
 
@@ -59,7 +57,7 @@ fn row_lock_timeouts_and_named_lock_timeouts_are_different_errors() {
     let elsewhere = hold_elsewhere(&name);
     let start = Instant::now();
     let named_lock = sell().unwrap_err();
-    assert!(matches!(named_lock, NamedLockError::Timeout { .. }), "{named_lock:?}");
+    assert_matches!(named_lock, NamedLockError::Timeout { .. });
     // A wait for a named lock is not subject to `innodb_lock_wait_timeout`.
     assert!(start.elapsed() >= Duration::from_millis(1500), "{:?}", start.elapsed());
 
@@ -83,7 +81,7 @@ fn a_row_lock_timeout_rolls_back_the_sections_earlier_writes() {
         sql_query(format!("UPDATE {taken} SET n = 4")).execute(conn)?;
         Ok(())
     });
-    assert!(matches!(outcome, Err(NamedLockError::Database(_))), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::Database(_)));
     assert_eq!(read(&mut conn, &free), Some(5));
     assert_free(&name);
 }
@@ -139,7 +137,7 @@ fn raw_get_lock_inside_a_transaction_reads_stale_data_and_a_section_there_is_ref
         })
         .unwrap();
     assert_eq!(seen, Some(5), "the lock was held, and what was read is older than it");
-    assert!(matches!(refused, Err(NamedLockError::OpenTransaction { depth: 1, .. })), "{refused:?}");
+    assert_matches!(refused, Err(NamedLockError::OpenTransaction { depth: 1, .. }));
 
     let seen: Result<_, NamedLockError> =
         conn.with_named_lock_transaction(&name, AMPLE_TIME, |conn| Ok(read(conn, &table)));
@@ -173,6 +171,6 @@ fn kill_query_interrupts_wait_forever() {
         wait_until_waiting(own_id);
         kill_query(own_id);
         let outcome = receiver.recv_timeout(AMPLE_TIME).expect("the wait to end");
-        assert!(matches!(outcome, Err(NamedLockError::Interrupted { .. })), "{outcome:?}");
+        assert_matches!(outcome, Err(NamedLockError::Interrupted { .. }));
     });
 }

@@ -1,6 +1,7 @@
 //! Tests that `prepared_transaction` saves round trips, and otherwise behaves like Diesel's transaction.
 
 use std::{
+    assert_matches,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::mpsc,
 };
@@ -132,10 +133,7 @@ fn an_interrupted_commit_is_reported_and_rolled_back_on_a_connection_that_stays_
         conn.batch_execute(&format!("USE {}", database.name)).unwrap();
         for times in [1, 2, 9] {
             let outcome = lock.run_transaction(&mut conn, |conn| insert(conn).map(|()| proxy.interrupt(times, "")));
-            assert!(
-                matches!(outcome, Err(Error::DatabaseError(..) | Error::RollbackErrorOnCommit { .. })),
-                "{outcome:?}"
-            );
+            assert_matches!(outcome, Err(Error::DatabaseError(..) | Error::RollbackErrorOnCommit { .. }));
             lock.run_transaction(&mut conn, insert).unwrap();
         }
         assert_eq!(rows(&mut database.connect()), 3);
@@ -146,7 +144,7 @@ fn an_interrupted_commit_is_reported_and_rolled_back_on_a_connection_that_stays_
 fn nothing_is_committed_if_the_closure_leaves_a_savepoint_open() {
     with_and_without_option(|lock, conn, database| {
         let error = lock.run_transaction(conn, |conn| begin(conn).and_then(|()| insert(conn))).unwrap_err();
-        assert!(matches!(error.into(), NamedLockError::TransactionLeftOpen { .. }));
+        assert_matches!(error.into(), NamedLockError::TransactionLeftOpen { .. });
         assert_eq!(rows(&mut database.connect()), 0);
     });
 }

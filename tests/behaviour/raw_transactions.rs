@@ -1,6 +1,6 @@
 //! Tests sections with transactions that raw SQL, a procedure or `SET autocommit = 0` has begun.
 
-use std::thread;
+use std::{assert_matches, thread};
 
 use diesel::{connection::SimpleConnection, prelude::*, sql_query};
 use diesel_named_lock::{NamedLock, NamedLockError, NamedLockExt, permits::Permits, pool::NamedLockPool};
@@ -40,12 +40,12 @@ fn locks(name: &str) -> [NamedLock; 3] {
 
 #[track_caller]
 fn assert_refused(ran: Outcome) {
-    assert!(matches!(ran, Err(NamedLockError::OpenTransaction { depth: 0, .. })), "{ran:?}");
+    assert_matches!(ran, Err(NamedLockError::OpenTransaction { depth: 0, .. }));
 }
 
 #[track_caller]
 fn assert_rolled_back(ran: Outcome) {
-    assert!(matches!(ran, Err(NamedLockError::TransactionLeftOpen { depth: Some(0), .. })), "{ran:?}");
+    assert_matches!(ran, Err(NamedLockError::TransactionLeftOpen { depth: Some(0), .. }));
 }
 
 #[test]
@@ -220,7 +220,7 @@ fn jobs_and_fences_commit_no_raw_transaction() {
     conn.batch_execute("ROLLBACK").unwrap();
     assert_rolled_back(conn.with_named_lock(&name, AMPLE_TIME, |conn| {
         begin_and_write(conn, "BEGIN")?;
-        assert!(matches!(next_token(conn, &name), Err(FenceError::InTransaction { .. })));
+        assert_matches!(next_token(conn, &name), Err(FenceError::InTransaction { .. }));
         Ok(())
     }));
     assert_eq!(number(&mut conn, COUNT), Some(0));

@@ -1,6 +1,9 @@
 //! Tests re-entrant sections that run inside the transaction of an outer section.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::{
+    assert_matches,
+    panic::{AssertUnwindSafe, catch_unwind},
+};
 
 use diesel::{connection::SimpleConnection, dsl::sql, prelude::*, result::Error, sql_types::Integer};
 use diesel_named_lock::{
@@ -62,7 +65,7 @@ fn an_inner_section_rolls_back_only_its_own_savepoints() {
         insert_sale(conn, 1)?;
         lock.run_transaction(conn, |conn| insert_sale(conn, 2).and(Outcome::Err(Error::NotFound.into()))).unwrap_err();
         let left_open = lock.run(conn, |conn| begin(conn).map(|()| insert_sale(conn, 3))?);
-        assert!(matches!(left_open, Err(NamedLockError::TransactionLeftOpen { depth: Some(1), .. })), "{left_open:?}");
+        assert_matches!(left_open, Err(NamedLockError::TransactionLeftOpen { depth: Some(1), .. }));
         let panics = || lock.run_transaction(conn, |conn| insert_sale(conn, 4).map(|()| panic_on_purpose()));
         assert!(catch_unwind(AssertUnwindSafe(panics)).is_err());
         insert_sale(conn, 5)
@@ -80,7 +83,7 @@ fn the_session_survives_if_an_implicit_commit_removes_an_inner_savepoint() {
         // `TRUNCATE` commits implicitly, which removes all savepoints.
         let left_open =
             lock.run(conn, |conn| Outcome::Ok(begin(conn).and_then(|()| conn.batch_execute("TRUNCATE sales"))?));
-        assert!(matches!(left_open, Err(NamedLockError::TransactionLeftOpen { .. })), "{left_open:?}");
+        assert_matches!(left_open, Err(NamedLockError::TransactionLeftOpen { .. }));
         insert_sale(conn, 1)
     });
     outcome.unwrap();
@@ -97,7 +100,7 @@ fn an_inner_savepoint_left_open_is_not_committed_if_its_rollback_is_interrupted(
                 proxy.interrupt(savepoints, "ROLLBACK TO");
                 (0..savepoints).try_for_each(|_| begin(conn).map(|()| insert_sale(conn, 1))?)
             });
-            assert!(matches!(left_open, Err(NamedLockError::Lost { .. })), "{left_open:?}");
+            assert_matches!(left_open, Err(NamedLockError::Lost { .. }));
             Outcome::Ok(())
         });
         assert_eq!(committed(&database), [0; 0], "{outcome:?}");
@@ -119,7 +122,7 @@ fn a_lock_with_any_name_not_yet_held_is_refused_and_the_transaction_continues() 
         insert_sale(conn, 1)?;
         for other in others {
             let refused = other.reentrant().run(conn, |conn| insert_sale(conn, 2));
-            assert!(matches!(refused, Err(NamedLockError::OpenTransaction { depth: 1, .. })), "{refused:?}");
+            assert_matches!(refused, Err(NamedLockError::OpenTransaction { depth: 1, .. }));
         }
         assert_free(&new);
         insert_sale(conn, 3)

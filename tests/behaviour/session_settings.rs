@@ -1,6 +1,7 @@
 //! Tests sessions with unusual variables, which are set either before the section or by its closure.
 
 use std::{
+    assert_matches,
     sync::{Barrier, mpsc},
     thread,
     time::{Duration, Instant},
@@ -37,7 +38,7 @@ fn sections_work_with_sql_select_limit_zero() {
         let both = NamedLock::all_of([&*name, &*other]).unwrap().timeout(SHORT_TIMEOUT);
         for lock in [lock.clone(), lock.clone().timeout(SHORT_TIMEOUT), lock.idle_limit(AMPLE_TIME).reentrant(), both] {
             let outcome: Outcome<_> = lock.run(conn, |conn| conn.still_holds(&*name));
-            assert!(matches!(outcome, Ok(true)), "{lock:?}: {outcome:?}");
+            assert_matches!(outcome, Ok(true), "{lock:?}");
         }
         let elsewhere = hold_elsewhere(&name);
         match conn.with_named_lock(&*name, SHORT_TIMEOUT, |_| Outcome::Ok(())) {
@@ -96,7 +97,7 @@ fn a_section_that_is_refused_for_its_pseudo_thread_id_leaves_the_outer_lock_alon
         set(conn, PSEUDO_ID);
         for lock in [NamedLock::new(&*name)?, NamedLock::new(&*name)?.reentrant()] {
             let inner = lock.run(conn, |_| -> Outcome<()> { unreachable!("refused") });
-            assert!(matches!(inner, Err(NamedLockError::PseudoThreadId { .. })), "{lock:?}: {inner:?}");
+            assert_matches!(inner, Err(NamedLockError::PseudoThreadId { .. }), "{lock:?}");
             assert_eq!(holder(&name), Some(own_id), "{lock:?}");
         }
         assert!(conn.still_holds(&*name)?);
@@ -138,7 +139,7 @@ fn a_pseudo_thread_id_equal_to_another_sessions_id_kills_neither_session() {
         begin(conn)?;
         Ok(())
     });
-    assert!(matches!(outcome, Err(NamedLockError::TransactionLeftOpen { .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::TransactionLeftOpen { .. }));
     assert_free(&name);
     assert!(is_alive(own_id) && is_alive(other_id));
 }
@@ -157,7 +158,7 @@ fn a_session_with_a_pseudo_thread_id_kills_itself_and_not_the_session_with_that_
         proxy.interrupt(u32::MAX, "ROLLBACK");
         Ok(())
     });
-    assert!(matches!(outcome, Err(NamedLockError::Lost { source: Some(_), .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::Lost { source: Some(_), .. }));
     assert_free_soon(&name);
     wait_until("the session to be gone", || !is_alive(own_id));
     assert!(is_alive(other_id));
@@ -195,10 +196,7 @@ fn a_timeout_is_reported_with_max_error_count_zero() {
     with_variable("max_error_count = 0", |conn| {
         for timeout in [Duration::from_millis(300), Duration::from_secs(1)] {
             let outcome: Outcome<()> = conn.with_named_lock(&*name, timeout, |_| unreachable!("it is held elsewhere"));
-            assert!(
-                matches!(&outcome, Err(NamedLockError::Timeout { waited, .. }) if *waited >= timeout),
-                "{timeout:?}: {outcome:?}"
-            );
+            assert_matches!(&outcome, Err(NamedLockError::Timeout { waited, .. }) if *waited >= timeout, "{timeout:?}");
         }
     });
 }

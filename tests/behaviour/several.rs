@@ -1,7 +1,7 @@
 //! Tests `NamedLock::all_of`, which holds several locks in one section.
 
 use std::{
-    thread,
+    assert_matches, thread,
     time::{Duration, Instant},
 };
 
@@ -61,7 +61,7 @@ proptest! {
 #[test]
 fn names_that_differ_only_in_letter_case_are_refused() {
     let refused = NamedLock::all_of(["stock", "Stock"]);
-    assert!(matches!(refused, Err(NamedLockError::InvalidName(InvalidName::DifferOnlyInCase(..)))), "{refused:?}");
+    assert_matches!(refused, Err(NamedLockError::InvalidName(InvalidName::DifferOnlyInCase(..))));
 }
 
 #[test]
@@ -81,14 +81,14 @@ fn the_locking_order_ignores_letter_case() {
 fn non_ascii_names_that_differ_only_in_letter_case_are_refused() {
     for (one, other) in [("ΟΔΟΣ", "οδοσ"), ("İX", "ix"), ("ÄÖÜ", "äöü")] {
         let refused = NamedLock::all_of([one, other]);
-        assert!(matches!(refused, Err(NamedLockError::InvalidName(InvalidName::DifferOnlyInCase(..)))), "{refused:?}");
+        assert_matches!(refused, Err(NamedLockError::InvalidName(InvalidName::DifferOnlyInCase(..))));
     }
 }
 
 #[test]
 fn an_empty_list_of_names_is_refused() {
     let refused = NamedLock::all_of(Vec::<String>::new());
-    assert!(matches!(refused, Err(NamedLockError::InvalidName(InvalidName::NoNames))), "{refused:?}");
+    assert_matches!(refused, Err(NamedLockError::InvalidName(InvalidName::NoNames)));
 }
 
 #[test]
@@ -142,10 +142,7 @@ fn a_lock_that_an_outer_section_holds_is_refused_and_the_others_are_released() {
     let (mut conn, names) = (connect(), three_names());
     let outer: Outcome<_> = NamedLock::new(&names[1]).unwrap().run(&mut conn, |conn| {
         let inner: Outcome<()> = NamedLock::all_of(&names).unwrap().run(conn, |_| unreachable!("refused"));
-        assert!(
-            matches!(&inner, Err(NamedLockError::AlreadyHeld { name, .. }) if name.as_str() == names[1]),
-            "{inner:?}"
-        );
+        assert_matches!(&inner, Err(NamedLockError::AlreadyHeld { name, .. }) if name.as_str() == names[1]);
         assert_free(&names[0]);
         assert_eq!(holder(&names[1]), Some(id(conn)));
         Ok(())
@@ -199,7 +196,7 @@ fn a_session_killed_in_the_closure_loses_all_locks() {
         wait_until("the killed session to be gone", || !is_alive(own_id));
         Ok(())
     });
-    assert!(matches!(outcome, Err(NamedLockError::Lost { source: Some(_), .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::Lost { source: Some(_), .. }));
     names.iter().for_each(|name| assert_free(name));
     drop(conn);
     assert_healthy(&pool, &names[0]);

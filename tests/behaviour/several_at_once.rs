@@ -2,6 +2,7 @@
 //! is waited for separately.
 
 use std::{
+    assert_matches,
     sync::atomic::{AtomicBool, AtomicU64, Ordering},
     thread,
     time::{Duration, Instant},
@@ -200,7 +201,7 @@ fn a_lock_taken_over_by_another_session_is_reported_lost_and_not_released() {
         assert_eq!(get_lock(&mut other, &names[4], 0), Some(1));
         Ok(())
     });
-    assert!(matches!(&outcome, Err(NamedLockError::Lost { name, .. }) if name.as_str() == names[4]), "{outcome:?}");
+    assert_matches!(&outcome, Err(NamedLockError::Lost { name, .. }) if name.as_str() == names[4]);
     assert_eq!(holder(&names[4]), Some(id(&mut other)));
 }
 
@@ -225,7 +226,7 @@ fn a_session_with_a_pseudo_thread_id_is_refused_and_gains_no_lock() {
         held.into_iter().for_each(|held| assert_eq!(get_lock(&mut conn, &names[held], 0), Some(1)));
         conn.batch_execute("SET SESSION pseudo_thread_id = 4000000000").unwrap();
         let refused = lock(&names).run(&mut conn, |_| -> Outcome<()> { unreachable!("refused") });
-        assert!(matches!(refused, Err(NamedLockError::PseudoThreadId { .. })), "{held:?}: {refused:?}");
+        assert_matches!(refused, Err(NamedLockError::PseudoThreadId { .. }), "{held:?}");
         let still_held: Vec<_> = (0..12).filter(|position| holder(&names[*position]) == Some(own_id)).collect();
         assert_eq!(still_held, Vec::from_iter(held));
         held.into_iter().for_each(|held| assert_eq!(release_lock(&mut conn, &names[held]), Some(1)));

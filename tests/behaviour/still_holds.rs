@@ -1,6 +1,6 @@
 //! Tests `still_holds`, which asks the server whether the session still holds a lock.
 
-use std::sync::mpsc;
+use std::{assert_matches, sync::mpsc};
 
 use diesel::Connection;
 use diesel_named_lock::{LockName, NamedLock, NamedLockError, NamedLockExt};
@@ -30,7 +30,7 @@ fn still_holds_is_false_after_a_release_by_raw_sql() {
     });
     let section = section.unwrap();
     assert!(!section.value.unwrap());
-    assert!(matches!(section.error, Some(NamedLockError::Lost { .. })), "{:?}", section.error);
+    assert_matches!(section.error, Some(NamedLockError::Lost { .. }));
 }
 
 #[test]
@@ -43,8 +43,8 @@ fn still_holds_returns_an_error_on_a_killed_session() {
         conn.still_holds(&*name)
     });
     let section = section.unwrap();
-    assert!(matches!(section.value, Err(NamedLockError::Database(_))), "{:?}", section.value);
-    assert!(matches!(section.error, Some(NamedLockError::Lost { .. })), "{:?}", section.error);
+    assert_matches!(section.value, Err(NamedLockError::Database(_)));
+    assert_matches!(section.error, Some(NamedLockError::Lost { .. }));
 }
 
 #[test]
@@ -53,7 +53,7 @@ fn an_invalid_name_is_refused_without_a_query() {
     let own_id = id(&mut conn);
     kill(own_id);
     wait_until("the killed session to be gone", || !is_alive(own_id));
-    assert!(matches!(conn.still_holds(""), Err(NamedLockError::InvalidName(_))));
+    assert_matches!(conn.still_holds(""), Err(NamedLockError::InvalidName(_)));
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Tests that a section's transaction begins after the lock is acquired, and ends before the lock is released.
 
-use std::{sync::mpsc, thread};
+use std::{assert_matches, sync::mpsc, thread};
 
 use diesel::{
     connection::{InstrumentationEvent, SimpleConnection},
@@ -93,7 +93,7 @@ fn an_error_rolls_back_and_the_lock_is_free() {
         sql_query(format!("UPDATE {table} SET n = 1")).execute(conn)?;
         Err(Error::RollbackTransaction.into())
     });
-    assert!(matches!(outcome, Err(NamedLockError::Database(Error::RollbackTransaction))), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::Database(Error::RollbackTransaction)));
     assert_eq!(number(&mut conn, &query), Some(0));
     assert_free(&name);
 }
@@ -125,7 +125,7 @@ fn a_row_lock_timeout_is_returned_as_the_closures_error_and_the_lock_is_released
         sql_query(format!("UPDATE {table} SET n = 1")).execute(conn)?;
         Ok(())
     });
-    assert!(matches!(outcome, Err(NamedLockError::Database(Error::DatabaseError(..)))), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::Database(Error::DatabaseError(..))));
     assert_free(&name);
     drop(conn);
     assert_healthy(&pool, &name);
@@ -160,7 +160,7 @@ fn a_transaction_whose_session_ends_between_commit_and_release_is_lost_but_commi
     let outcome = conn.with_named_lock_transaction(&name, AMPLE_TIME, |conn| {
         Ok(sql_query(format!("UPDATE {table} SET n = n + 1")).execute(conn)?)
     });
-    assert!(matches!(outcome, Err(NamedLockError::Lost { .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::Lost { .. }));
     assert_eq!(number(&mut connect(), &query), Some(1));
 }
 
@@ -174,6 +174,6 @@ fn a_transaction_whose_session_ends_before_the_commit_returns_diesels_error() {
         wait_until("the session to end", || !is_alive(own_id));
         Ok(())
     });
-    assert!(matches!(outcome, Err(NamedLockError::Database(_))), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::Database(_)));
     assert_eq!(number(&mut connect(), &query), Some(0));
 }

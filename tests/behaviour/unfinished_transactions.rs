@@ -2,7 +2,7 @@
 //! commits a session's transaction before it executes that session's `KILL`.
 
 use std::{
-    mem,
+    assert_matches, mem,
     panic::{AssertUnwindSafe, catch_unwind},
     time::Duration,
 };
@@ -78,7 +78,7 @@ fn a_migration_that_fails_in_its_own_transaction_stores_nothing() {
         let mut conn = connect();
         let lock = database_lock(&mut conn).unwrap();
         let failed = conn.run_pending_migrations_locked(source, AMPLE_TIME);
-        assert!(matches!(failed, Err(MigrationError::Failed { .. })), "{failed:?}");
+        assert_matches!(failed, Err(MigrationError::Failed { .. }));
         table.assert_rolled_back_and_free(lock.names()[0].as_str());
     }
 }
@@ -210,7 +210,7 @@ fn killing_a_swapped_out_session_commits_nothing_on_the_new_connection() {
             mem::swap(conn, &mut other);
             Ok(())
         });
-        assert!(matches!(section, Err(NamedLockError::ConnectionSwapped { ended: true, .. })), "{section:?}");
+        assert_matches!(section, Err(NamedLockError::ConnectionSwapped { ended: true, .. }));
         names.iter().for_each(|name| table.assert_rolled_back_and_free(name));
         conn.batch_execute("DO 0").expect_err("the rest of the transaction must not run");
     }

@@ -1,6 +1,7 @@
 //! Tests timeouts and queueing for a lock that another session holds.
 
 use std::{
+    assert_matches,
     sync::{
         atomic::{AtomicU32, Ordering},
         mpsc,
@@ -21,7 +22,7 @@ fn try_gives_none_for_a_lock_held_elsewhere_and_the_value_for_a_free_one() {
     let (mut conn, name) = (connect(), unique_name("try"));
     let elsewhere = hold_elsewhere(&name);
     let busy: Outcome<Option<()>> = conn.try_with_named_lock(&name, |_| unreachable!("it is held elsewhere"));
-    assert!(matches!(busy, Ok(None)), "{busy:?}");
+    assert_matches!(busy, Ok(None));
     drop(elsewhere);
     wait_until("the lock to be free", || holder(&name).is_none());
     let free: Outcome<_> = conn.try_with_named_lock(&name, |_| Ok(7));

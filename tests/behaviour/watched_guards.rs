@@ -1,7 +1,7 @@
 //! Tests `WatchedGuard`, which pings a guard's session in the background and reports when the lock is lost.
 
 use std::{
-    mem,
+    assert_matches, mem,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::{Arc, Mutex, mpsc},
     thread,
@@ -63,7 +63,7 @@ fn kill_and_wait(own_id: u64) {
 #[track_caller]
 fn assert_lost<C: NamedLockConnection<Db>>(guard: NamedLockGuard<C>) {
     let failed = guard.release().err().expect("the lock is lost");
-    assert!(matches!(failed.error, NamedLockError::Lost { .. }), "{failed:?}");
+    assert_matches!(failed.error, NamedLockError::Lost { .. }, "{failed:?}");
 }
 
 #[test]
@@ -182,7 +182,7 @@ fn keep_alive_fails_on_a_killed_session() {
     let guard = guard_on(connect(), &name);
     kill_and_wait(guard.connection_id().get());
     let refused = guard.keep_alive(SHORT_INTERVAL).unwrap_err();
-    assert!(matches!(refused, KeepAliveError::Database { .. }), "{refused:?}");
+    assert_matches!(refused, KeepAliveError::Database { .. });
     assert_lost(refused.into_guard());
 }
 

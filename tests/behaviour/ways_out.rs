@@ -1,7 +1,10 @@
 //! Tests each way in which a section can end. Afterwards, the lock must be free, and the connection must be either
 //! usable or discarded.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::{
+    assert_matches,
+    panic::{AssertUnwindSafe, catch_unwind},
+};
 
 use diesel::{
     connection::{AnsiTransactionManager, TransactionManager},
@@ -43,7 +46,7 @@ fn lock_is_free_after_the_closure_fails_and_its_error_is_returned() {
         sql_query("SELECT nonsense FROM nowhere").execute(conn)?;
         Ok(())
     });
-    assert!(matches!(outcome, Err(NamedLockError::Database(Error::DatabaseError(..)))), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::Database(Error::DatabaseError(..))));
     assert_free(&name);
     drop(conn);
     assert_healthy(&pool, &name);
@@ -173,7 +176,7 @@ fn try_reports_re_entry_as_already_held_instead_of_busy() {
     let (mut conn, name) = (connect(), unique_name("try_reentry"));
     let outer: Outcome<_> = conn.with_named_lock(&name, AMPLE_TIME, |conn| {
         let inner: Outcome<Option<()>> = conn.try_with_named_lock(&name, |_| unreachable!("refused"));
-        assert!(matches!(inner, Err(NamedLockError::AlreadyHeld { .. })), "{inner:?}");
+        assert_matches!(inner, Err(NamedLockError::AlreadyHeld { .. }));
         Ok(())
     });
     outer.unwrap();
@@ -215,10 +218,10 @@ fn an_inner_re_entrant_section_returns_lost_if_its_closure_releases_the_lock() {
     let lock = NamedLock::new(&name).unwrap().reentrant();
     let outer: Outcome<_> = lock.run(&mut conn, |conn| {
         let inner: Outcome<_> = lock.run(conn, |conn| Ok(release_lock(conn, &name)));
-        assert!(matches!(inner, Err(NamedLockError::Lost { .. })), "{inner:?}");
+        assert_matches!(inner, Err(NamedLockError::Lost { .. }));
         Ok(())
     });
-    assert!(matches!(outer, Err(NamedLockError::Lost { .. })), "{outer:?}");
+    assert_matches!(outer, Err(NamedLockError::Lost { .. }));
 }
 
 #[test]
@@ -226,7 +229,7 @@ fn a_lock_already_held_through_raw_sql_is_refused_and_stays_held_once() {
     let (mut conn, name) = (connect(), unique_name("by_hand"));
     assert_eq!(get_lock(&mut conn, &name, 0), Some(1));
     let outcome: Outcome<()> = conn.with_named_lock(&name, AMPLE_TIME, |_| unreachable!("refused"));
-    assert!(matches!(outcome, Err(NamedLockError::AlreadyHeld { .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::AlreadyHeld { .. }));
     assert_eq!(holder(&name), Some(id(&mut conn)));
     assert_eq!(release_lock(&mut conn, &name), Some(1));
     assert_free(&name);
@@ -250,10 +253,10 @@ fn a_section_is_refused_inside_a_transaction_and_the_transaction_continues() {
     let (mut conn, name) = (connect(), unique_name("open_tx"));
     let outcome: Outcome<_> = conn.transaction(|conn| {
         let inner: Outcome<()> = conn.with_named_lock(&name, AMPLE_TIME, |_| unreachable!("refused"));
-        assert!(matches!(inner, Err(NamedLockError::OpenTransaction { depth: 1, .. })), "{inner:?}");
+        assert_matches!(inner, Err(NamedLockError::OpenTransaction { depth: 1, .. }));
         conn.transaction(|conn| {
             let inner: Outcome<()> = conn.with_named_lock(&name, AMPLE_TIME, |_| unreachable!("refused"));
-            assert!(matches!(inner, Err(NamedLockError::OpenTransaction { depth: 2, .. })), "{inner:?}");
+            assert_matches!(inner, Err(NamedLockError::OpenTransaction { depth: 2, .. }));
             Ok::<_, NamedLockError>(())
         })?;
         Ok(id(conn))
@@ -270,10 +273,10 @@ fn diesels_test_transaction_does_not_count_as_an_open_transaction() {
     outcome.unwrap();
     assert_free(&name);
     let left_open: Outcome<_> = conn.with_named_lock(&name, AMPLE_TIME, |conn| Ok(begin(conn)?));
-    assert!(matches!(left_open, Err(NamedLockError::TransactionLeftOpen { depth: Some(1), .. })), "{left_open:?}");
+    assert_matches!(left_open, Err(NamedLockError::TransactionLeftOpen { depth: Some(1), .. }));
     let refused: Outcome<()> =
         conn.transaction(|conn| conn.with_named_lock(&name, AMPLE_TIME, |_| unreachable!("refused")));
-    assert!(matches!(refused, Err(NamedLockError::OpenTransaction { depth: 1, .. })), "{refused:?}");
+    assert_matches!(refused, Err(NamedLockError::OpenTransaction { depth: 1, .. }));
 }
 
 #[test]
@@ -284,7 +287,7 @@ fn a_transaction_put_in_place_of_the_test_transaction_is_rolled_back_before_the_
         AnsiTransactionManager::rollback_transaction(conn)?;
         Ok(begin(conn)?)
     });
-    assert!(matches!(outcome, Err(NamedLockError::TransactionLeftOpen { depth: Some(1), .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::TransactionLeftOpen { depth: Some(1), .. }));
     assert_free(&name);
 }
 
@@ -300,7 +303,7 @@ fn a_transaction_left_open_is_rolled_back_before_the_release() {
         begin(conn)?;
         Ok(())
     });
-    assert!(matches!(outcome, Err(NamedLockError::TransactionLeftOpen { depth: Some(2), .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::TransactionLeftOpen { depth: Some(2), .. }));
     assert_free(&name);
     assert_eq!(number(&mut conn, &format!("SELECT COUNT(*) AS number FROM {table}")), Some(0));
     drop(conn);
@@ -315,7 +318,7 @@ fn a_failing_closures_open_transaction_is_rolled_back_and_its_error_is_returned(
         begin(conn)?;
         Err(Error::NotFound.into())
     });
-    assert!(matches!(outcome, Err(NamedLockError::Database(Error::NotFound))), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::Database(Error::NotFound)));
     conn.transaction(|conn| sql_query("SELECT 1").execute(conn)).unwrap();
     assert_free(&name);
 }

@@ -2,7 +2,7 @@
 //! the whole enum.
 
 use std::{
-    mem,
+    assert_matches, mem,
     panic::{AssertUnwindSafe, catch_unwind},
 };
 
@@ -62,7 +62,7 @@ fn a_transaction_left_open_through_the_enum_is_rolled_back_also_after_a_panic() 
             if panics { panic_on_purpose() } else { Ok(()) }
         };
         match catch_unwind(AssertUnwindSafe(|| lock.run_within(&mut *db, inner_connection, work))) {
-            Ok(outcome) => assert!(matches!(outcome, Err(NamedLockError::TransactionLeftOpen { .. })), "{outcome:?}"),
+            Ok(outcome) => assert_matches!(outcome, Err(NamedLockError::TransactionLeftOpen { .. })),
             Err(_) => assert!(panics),
         }
         assert_free(&name);
@@ -73,7 +73,7 @@ fn a_transaction_left_open_through_the_enum_is_rolled_back_also_after_a_panic() 
 #[test]
 fn a_transaction_begun_through_the_enum_refuses_a_new_lock() {
     let refused = Multi::Server(connect()).transaction(|db| lock().0.run_within(db, inner_connection, |_| Ok(())));
-    assert!(matches!(refused, Err(NamedLockError::OpenTransaction { .. })), "{refused:?}");
+    assert_matches!(refused, Err(NamedLockError::OpenTransaction { .. }));
 }
 
 #[test]
@@ -83,7 +83,7 @@ fn a_session_that_was_swapped_out_is_killed() {
         mem::swap(db, &mut spare);
         Ok(())
     });
-    assert!(matches!(outcome, Err(NamedLockError::ConnectionSwapped { ended: true, .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::ConnectionSwapped { ended: true, .. }));
     assert_free(&name);
 }
 

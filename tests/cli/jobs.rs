@@ -1,6 +1,9 @@
 //! Tests `named-lock jobs`, which lists the recorded runs of jobs.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::{
+    assert_matches,
+    time::{Duration, UNIX_EPOCH},
+};
 
 use diesel::connection::SimpleConnection;
 use diesel_named_lock::job::{JobError, JobOutcome, SingletonJob};
@@ -20,7 +23,7 @@ fn the_last_run_of_each_job_and_key_is_listed() {
     let mut conn = database.connect();
     let own = id(&mut conn);
     let report = SingletonJob::new("shop:report").unwrap().once_for("2026-11-26");
-    assert!(matches!(report.run(&mut conn, |_| Ok::<_, JobError>(())), Ok(JobOutcome::Ran(()))));
+    assert_matches!(report.run(&mut conn, |_| Ok::<_, JobError>(())), Ok(JobOutcome::Ran(())));
     let import = SingletonJob::new("shop:import").unwrap().once_for("today");
     let failed: Result<JobOutcome<()>, JobError> =
         import.run(&mut conn, |_| Err(diesel::result::Error::NotFound.into()));
@@ -50,7 +53,7 @@ fn a_start_time_that_was_manually_set_before_1970_is_listed() {
     init(&database, &["--jobs"]);
     let mut conn = database.connect();
     let report = SingletonJob::new(unique_name("report")).unwrap().once_for("2026-11-26");
-    assert!(matches!(report.run(&mut conn, |_| Ok::<_, JobError>(())), Ok(JobOutcome::Ran(()))));
+    assert_matches!(report.run(&mut conn, |_| Ok::<_, JobError>(())), Ok(JobOutcome::Ran(())));
     conn.batch_execute("UPDATE named_lock_ledger SET started_at = '1000-01-01'").unwrap();
     let listed = finish(tool_at(&database.url, &["jobs"]));
     assert_eq!((listed.status, &*listed.stderr), (0, ""));

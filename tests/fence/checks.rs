@@ -1,6 +1,6 @@
 //! Tests `fence::check`, with which a writer in the same database verifies its token.
 
-use std::{sync::Barrier, thread};
+use std::{assert_matches, sync::Barrier, thread};
 
 use diesel::{
     connection::SimpleConnection,
@@ -59,7 +59,7 @@ fn a_check_outside_of_a_transaction_is_refused_before_any_io() {
     kill(own);
     wait_until("the session to end", || !is_alive(own));
     let outcome = fence::check(&mut conn, &name, fencing_token(1));
-    assert!(matches!(outcome, Err(FenceError::NoTransaction { .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(FenceError::NoTransaction { .. }));
 }
 
 #[test]
@@ -78,7 +78,7 @@ fn a_writer_with_a_stale_token_writes_nothing() {
             Ok(())
         })
     });
-    assert!(matches!(late, Err(FenceError::Stale { .. })), "{late:?}");
+    assert_matches!(late, Err(FenceError::Stale { .. }));
     assert_eq!(number(&mut writer, "SELECT COUNT(*) AS number FROM reports"), Some(0));
 }
 
@@ -142,7 +142,7 @@ fn concurrent_sections_and_checks_do_not_deadlock() {
         let (mut holder, mut writer) = (database.connect(), database.connect());
         for round in 0..ROUNDS {
             let missing = check(&mut writer, &format!("{name}_{round}_{thread}"), 1);
-            assert!(matches!(missing, Err(FenceError::Unknown { current: None, .. })), "{missing:?}");
+            assert_matches!(missing, Err(FenceError::Unknown { current: None, .. }));
             let section: Result<_, FenceError> =
                 holder.with_fenced_lock(format!("{name}_{}", round / 2), AMPLE_TIME, |_, token| {
                     writer.transaction(|writer| {

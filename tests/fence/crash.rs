@@ -1,5 +1,7 @@
 //! Tests that fencing tokens keep increasing after the server crashes or restarts.
 
+use std::assert_matches;
+
 use diesel::{connection::SimpleConnection, prelude::*};
 use diesel_named_lock::{NamedLockError, fence::FenceError};
 use rustix::process::{Pid, Signal, kill_process};
@@ -39,7 +41,7 @@ fn tokens_continue_after_a_crash_and_a_restart_of_the_server() {
         kill(&server);
         Ok(())
     });
-    assert!(matches!(late, Err(FenceError::Lock(NamedLockError::Lost { .. }))), "{late:?}");
+    assert_matches!(late, Err(FenceError::Lock(NamedLockError::Lost { .. })));
     server.start_again().expect("the server");
     assert_eq!(token(&mut connect(&server), "stock"), 4);
 

@@ -1,5 +1,7 @@
 //! Tests the errors of `next_token` and `check`.
 
+use std::assert_matches;
+
 use diesel::{connection::SimpleConnection, prelude::*};
 use diesel_named_lock::{
     NamedLockError,
@@ -22,7 +24,7 @@ fn without_the_table_the_error_names_the_migration() {
     let section = section_error(&mut conn, &name);
     let check = conn.transaction(|conn| fence::check(conn, &name, fencing_token(1))).unwrap_err();
     for error in [section, check] {
-        assert!(matches!(error, FenceError::NoTable { .. }), "{error:?}");
+        assert_matches!(error, FenceError::NoTable { .. });
         assert!(error.to_string().contains("on first use, run `migration::MIGRATIONS`"), "{error}");
     }
     assert_free(&name);
@@ -36,7 +38,7 @@ fn another_failure_is_not_reported_as_a_missing_table() {
     let mut conn = database.connect();
     conn.batch_execute("SET SESSION TRANSACTION READ ONLY").unwrap();
     let error = section_error(&mut conn, &name);
-    assert!(matches!(error, FenceError::NoToken { .. }), "{error:?}");
+    assert_matches!(error, FenceError::NoToken { .. });
     assert_free(&name);
     conn.batch_execute("SET SESSION TRANSACTION READ WRITE").unwrap();
     assert_eq!(token(&mut conn, &name), 1, "the same connection continues");
@@ -49,7 +51,7 @@ fn a_lock_that_is_lost_after_the_token_was_issued_is_reported() {
         release_lock(conn, &name);
         Ok::<_, FenceError>(())
     });
-    assert!(matches!(outcome, Err(FenceError::Lock(NamedLockError::Lost { .. }))), "{outcome:?}");
+    assert_matches!(outcome, Err(FenceError::Lock(NamedLockError::Lost { .. })));
 }
 
 #[test]
@@ -61,7 +63,7 @@ fn a_bad_name_is_refused_before_any_io() {
     let section = section_error(&mut conn, "");
     let check = fence::check(&mut conn, "", fencing_token(1)).unwrap_err();
     for error in [section, check] {
-        assert!(matches!(error, FenceError::Lock(NamedLockError::InvalidName(_))), "{error:?}");
+        assert_matches!(error, FenceError::Lock(NamedLockError::InvalidName(_)));
     }
 }
 
@@ -71,8 +73,8 @@ fn a_fence_error_survives_conversion_to_a_diesel_error_and_back() {
     let (mut holder, mut writer) = (database.connect(), database.connect());
     tokens(&mut holder, &[&name, &name]);
     let stale: QueryResult<()> = writer.transaction(|writer| Ok(fence::check(writer, &name, fencing_token(1))?));
-    assert!(matches!(stale.unwrap_err().into(), FenceError::Stale { .. }));
+    assert_matches!(stale.unwrap_err().into(), FenceError::Stale { .. });
     let _elsewhere = hold_elsewhere(&name);
     let busy: QueryResult<()> = holder.with_fenced_lock(&name, std::time::Duration::ZERO, |_, _| Ok(()));
-    assert!(matches!(busy.unwrap_err().into(), FenceError::Lock(NamedLockError::Timeout { .. })));
+    assert_matches!(busy.unwrap_err().into(), FenceError::Lock(NamedLockError::Timeout { .. }));
 }

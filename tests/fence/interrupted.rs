@@ -1,6 +1,7 @@
 //! Tests `next_token` and `check` when `KILL QUERY` interrupts their statements.
 
 use std::{
+    assert_matches,
     sync::atomic::{AtomicU64, Ordering},
     thread,
     time::{Duration, Instant},
@@ -44,7 +45,7 @@ fn the_table_is_not_reported_as_missing_if_every_attempt_is_interrupted() {
     let mut conn = DbConnection::establish(proxy.url()).unwrap();
     proxy.interrupt(u32::MAX, "named_lock_fences");
     let outcome: Result<(), FenceError> = conn.with_fenced_lock(&name, AMPLE_TIME, |_, _| unreachable!("no token"));
-    assert!(matches!(outcome, Err(FenceError::NoToken { .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(FenceError::NoToken { .. }));
     proxy.interrupt(0, "");
     assert_eq!(token(&mut conn, &name), 1, "on the same connection");
 }

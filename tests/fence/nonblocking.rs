@@ -1,5 +1,7 @@
 //! Tests fencing tokens on async connections.
 
+use std::assert_matches;
+
 use diesel::{connection::SimpleConnection as _, sql_query, sql_types::Integer};
 use diesel_async::{AsyncConnection, RunQueryDsl, SimpleAsyncConnection};
 use diesel_named_lock::{
@@ -52,13 +54,13 @@ async fn next_token_requires_the_lock_the_table_a_valid_name_and_no_open_transac
     let (database, name) = (database_with_fences(), unique_name("refused"));
     let mut conn = connect_to(&database.tcp_url()).await;
     let not_held = fence::next_token(&mut conn, &*name).await;
-    assert!(matches!(not_held, Err(FenceError::NotHeld { .. })), "{not_held:?}");
+    assert_matches!(not_held, Err(FenceError::NotHeld { .. }));
     let no_name = fence::next_token(&mut conn, "").await;
-    assert!(matches!(no_name, Err(FenceError::Lock(NamedLockError::InvalidName(_)))), "{no_name:?}");
+    assert_matches!(no_name, Err(FenceError::Lock(NamedLockError::InvalidName(_))));
     let in_transaction = conn.transaction(async |conn| fence::next_token(conn, &*name).await).await;
-    assert!(matches!(in_transaction, Err(FenceError::InTransaction { .. })), "{in_transaction:?}");
+    assert_matches!(in_transaction, Err(FenceError::InTransaction { .. }));
     let no_table = token(&mut connect_to(&testkit::database::database().tcp_url()).await, &name).await;
-    assert!(matches!(no_table, Err(FenceError::NoTable { .. })), "{no_table:?}");
+    assert_matches!(no_table, Err(FenceError::NoTable { .. }));
     assert!(token(&mut conn, &name).await.is_ok(), "on the same connection");
 }
 
@@ -80,13 +82,13 @@ async fn a_check_accepts_the_newest_token_only() {
         conn.transaction(async |conn| fence::check(conn, &*name, token).await).await
     };
     let never = check(&mut conn, 1.into()).await;
-    assert!(matches!(never, Err(FenceError::Unknown { current: None, .. })), "{never:?}");
+    assert_matches!(never, Err(FenceError::Unknown { current: None, .. }));
     let (old, new) = (token(&mut conn, &name).await.unwrap(), token(&mut conn, &name).await.unwrap());
     let stale = check(&mut conn, old).await;
-    assert!(matches!(stale, Err(FenceError::Stale { current, .. }) if current == new), "{stale:?}");
+    assert_matches!(stale, Err(FenceError::Stale { current, .. }) if current == new);
     check(&mut conn, new).await.unwrap();
     let outside = fence::check(&mut conn, &*name, new).await;
-    assert!(matches!(outside, Err(FenceError::NoTransaction { .. })), "{outside:?}");
+    assert_matches!(outside, Err(FenceError::NoTransaction { .. }));
 }
 
 #[tokio::test]
@@ -127,7 +129,7 @@ async fn dropping_next_token_at_any_await_never_issues_a_token_twice() {
             Err(error) => panic!("after {polls} polls: {error}"),
         }
         let refused = token(&mut conn, &name).await;
-        assert!(matches!(refused, Err(FenceError::Lock(NamedLockError::Broken { .. }))), "{refused:?}");
+        assert_matches!(refused, Err(FenceError::Lock(NamedLockError::Broken { .. })));
         assert_free_soon(&name);
         let next = token(&mut connect_to(&database.tcp_url()).await, &name).await.unwrap();
         assert!(next > last, "{next} after {last}");
@@ -148,7 +150,7 @@ async fn dropping_next_token_or_check_marks_the_connection_as_broken() {
     for conn in &mut conns {
         assert!(is_marked_broken(conn));
         let refused = token(conn, &name).await;
-        assert!(matches!(refused, Err(FenceError::Lock(NamedLockError::Broken { .. }))), "{refused:?}");
+        assert_matches!(refused, Err(FenceError::Lock(NamedLockError::Broken { .. })));
     }
 }
 
@@ -166,7 +168,7 @@ async fn next_token_fails_after_the_application_has_cancelled_a_query() {
         Ok::<_, FenceError>(())
     });
     let lost = section.await;
-    assert!(matches!(lost, Err(FenceError::Lock(NamedLockError::Lost { .. }))), "{lost:?}");
+    assert_matches!(lost, Err(FenceError::Lock(NamedLockError::Lost { .. })));
     assert_free_soon(&name);
 }
 
@@ -188,10 +190,10 @@ async fn a_check_does_not_accept_the_response_to_a_cancelled_query() {
         let was_dropped = poll_at_most(polls, query.execute(&mut conn)).await.is_none();
         let checked = fence::check(&mut conn, &*name, old).await;
         if !was_dropped {
-            assert!(matches!(checked, Err(FenceError::Stale { .. })), "{checked:?}");
+            assert_matches!(checked, Err(FenceError::Stale { .. }));
             break;
         }
-        assert!(matches!(checked, Err(FenceError::Database(_))), "{checked:?}");
+        assert_matches!(checked, Err(FenceError::Database(_)));
     }
 }
 
@@ -207,6 +209,6 @@ async fn a_check_never_executes_a_statement_that_was_dropped_while_it_was_prepar
     let insert = sql_query("INSERT INTO written VALUES (?, ?)").bind::<Integer, _>(1).bind::<Integer, _>(2);
     assert!(poll_at_most(1, insert.execute(&mut conn)).await.is_none());
     let checked = fence::check(&mut conn, &*name, old).await;
-    assert!(matches!(checked, Err(FenceError::Database(_))), "{checked:?}");
+    assert_matches!(checked, Err(FenceError::Database(_)));
     assert_eq!(testkit::common::number(&mut database.connect(), "SELECT COUNT(*) AS number FROM written"), Some(0));
 }

@@ -1,6 +1,7 @@
 //! Tests which tokens `next_token` issues, and how many round trips it takes.
 
 use std::{
+    assert_matches,
     panic::{AssertUnwindSafe, catch_unwind},
     time::Duration,
 };
@@ -61,13 +62,13 @@ fn a_token_is_not_reused_after_an_error_a_rollback_or_a_panic() {
     let mut conn = database.connect();
     let failed: Result<(), FenceError> =
         conn.with_fenced_lock(&name, AMPLE_TIME, |_, _| Err(diesel::result::Error::NotFound.into()));
-    assert!(matches!(failed, Err(FenceError::Database(_))), "{failed:?}");
+    assert_matches!(failed, Err(FenceError::Database(_)));
     let rolled_back: Result<(), diesel::result::Error> = conn.with_fenced_lock(&name, AMPLE_TIME, |conn, _| {
         conn.transaction(|_| Err(diesel::result::Error::RollbackTransaction))
     });
     assert_eq!(rolled_back, Err(diesel::result::Error::RollbackTransaction));
     let left_open: Result<(), FenceError> = conn.with_fenced_lock(&name, AMPLE_TIME, |conn, _| Ok(begin(conn)?));
-    assert!(matches!(left_open, Err(FenceError::Lock(NamedLockError::TransactionLeftOpen { .. }))), "{left_open:?}");
+    assert_matches!(left_open, Err(FenceError::Lock(NamedLockError::TransactionLeftOpen { .. })));
     let panicked = catch_unwind(AssertUnwindSafe(|| {
         conn.with_fenced_lock(&name, AMPLE_TIME, |_, _| -> Result<(), FenceError> { panic_on_purpose() })
     }));
@@ -88,7 +89,7 @@ fn a_section_whose_session_was_killed_is_lost_and_its_token_is_not_reused() {
         assert_eq!((token.get(), self::token(&mut database.connect(), &name)), (1, 2), "somebody else was in between");
         Ok(())
     });
-    assert!(matches!(late, Err(FenceError::Lock(NamedLockError::Lost { .. }))), "{late:?}");
+    assert_matches!(late, Err(FenceError::Lock(NamedLockError::Lost { .. })));
     drop(conn);
     assert_eq!(token(&mut pool.get().unwrap(), &name), 3);
 }
@@ -99,7 +100,7 @@ fn a_section_that_does_not_get_the_lock_uses_no_token() {
     let elsewhere = hold_elsewhere(&name);
     let mut conn = database.connect();
     let busy: Result<(), FenceError> = conn.with_fenced_lock(&name, Duration::ZERO, |_, _| unreachable!("it is held"));
-    assert!(matches!(busy, Err(FenceError::Lock(NamedLockError::Timeout { .. }))), "{busy:?}");
+    assert_matches!(busy, Err(FenceError::Lock(NamedLockError::Timeout { .. })));
     drop(elsewhere);
     assert_eq!(token(&mut conn, &name), 1);
 }

@@ -1,6 +1,8 @@
 //! Tests fencing tokens without autocommit, inside transactions that raw SQL has begun, and with other session
 //! settings.
 
+use std::assert_matches;
+
 use diesel::{connection::SimpleConnection, prelude::*};
 use diesel_named_lock::fence::{self, FenceError};
 use test_server::Server;
@@ -95,5 +97,5 @@ fn without_a_database_the_error_is_no_table() {
     let mut conn = DbConnection::establish(&server().url().replacen("/test", "", 1)).unwrap();
     let outcome: Result<(), FenceError> =
         conn.with_fenced_lock(unique_name("nowhere"), AMPLE_TIME, |_, _| unreachable!("no table"));
-    assert!(matches!(outcome, Err(FenceError::NoTable { .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(FenceError::NoTable { .. }));
 }

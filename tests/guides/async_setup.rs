@@ -1,6 +1,6 @@
 //! Tests the advice on setting up an async pool in `docs/async.md`.
 
-use std::{fs, net::TcpListener, time::Duration};
+use std::{assert_matches, fs, net::TcpListener, time::Duration};
 
 use diesel_async::{
     AsyncConnection, AsyncMysqlConnection,
@@ -54,7 +54,8 @@ async fn if_bb8_cannot_log_in_the_error_advises_a_call_that_names_the_cause() {
     let section = locks.with_named_lock(unique_name("login"), Duration::from_millis(100), async |_| Ok(()));
     let error: NamedLockError = section.await.unwrap_err();
     let message = error.to_string();
-    assert!(matches!(error, NamedLockError::NoConnection { .. }) && !message.contains("denied"), "{message}");
+    assert_matches!(error, NamedLockError::NoConnection { .. });
+    assert!(!message.contains("denied"), "{message}");
     let (first_advice, _) = message.split_once("make the pool larger").unwrap();
     assert!(first_advice.contains("`dedicated_connection`"), "{message}");
 

@@ -1,6 +1,7 @@
 //! Tests the job recipes from docs/jobs.md and from the crate's front page.
 
 use std::{
+    assert_matches,
     sync::mpsc::{self, TryRecvError},
     thread,
     time::Duration,
@@ -81,7 +82,7 @@ fn work_that_hangs_is_recorded_as_failed_and_another_host_retries_it() {
     let hung = run_for_at_most(Duration::from_millis(100), &job, &mut here, move |_| Ok(never.recv()?));
     assert!(hung.unwrap_err().to_string().contains("has hung"));
     let state = job.status(&mut there).unwrap().unwrap().state;
-    assert!(matches!(state, JobState::Failed { .. }), "{state:?}");
+    assert_matches!(state, JobState::Failed { .. });
     assert_eq!(run_for_at_most(NEVER, &job, &mut there, |_| Ok(())).unwrap(), JobOutcome::Ran(()));
 }
 

@@ -1,6 +1,6 @@
 //! Tests the documented advice for migrations that fail, or that leave their connection idle for a long time.
 
-use std::{thread, time::Duration};
+use std::{assert_matches, thread, time::Duration};
 
 use diesel::{connection::SimpleConnection, prelude::*, result::Error};
 use diesel_migrations::{RustMigration, RustMigrationSource};
@@ -51,7 +51,7 @@ fn a_migration_that_fails_to_start_a_section_is_not_called_safe_to_repeat() {
 fn a_migration_that_exceeds_the_idle_limit_fails_with_the_limit_and_a_remedy() {
     let error = migrate_slowly(Duration::from_secs(62), "DO 0").unwrap_err();
     assert!(["idle for 31s", REMEDY].iter().all(|part| error.to_string().contains(part)), "{error}");
-    assert!(matches!(error, MigrationError::Failed { source, .. } if source.is::<Error>()));
+    assert_matches!(error, MigrationError::Failed { source, .. } if source.is::<Error>());
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Tests the async recipes from the guides.
 
 use std::{
+    assert_matches,
     future::pending,
     sync::{
         Arc,
@@ -85,6 +86,6 @@ async fn a_timeout_in_the_closure_fails_a_job_that_hangs_and_another_host_retrie
     let hung = job.run_kept_alive(&mut here, async move |_, _| anyhow::Ok(timeout(limit, pending::<()>()).await?));
     assert_eq!(hung.await.unwrap_err().to_string(), "deadline has elapsed");
     let state = job.status(&mut there).await.unwrap().unwrap().state;
-    assert!(matches!(state, JobState::Failed { .. }), "{state:?}");
+    assert_matches!(state, JobState::Failed { .. });
     assert_eq!(job.run(&mut there, async |_| anyhow::Ok(())).await.unwrap(), JobOutcome::Ran(()));
 }

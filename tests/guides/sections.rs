@@ -1,6 +1,7 @@
 //! Tests the guides' recipes for blocking sections.
 
 use std::{
+    assert_matches,
     sync::atomic::{AtomicU32, Ordering},
     thread,
     time::Duration,
@@ -35,7 +36,7 @@ fn a_failed_wait_is_retried_but_not_a_closure_whose_nested_section_timed_out() {
         conn.with_named_lock(&inner, Duration::ZERO, |_| Ok(()))
     });
     interrupter.join().unwrap();
-    assert!(matches!(outcome, Err(NamedLockError::Timeout { name, .. }) if name == *inner));
+    assert_matches!(outcome, Err(NamedLockError::Timeout { name, .. }) if name == *inner);
     assert_eq!(runs.into_inner(), 1);
 }
 
@@ -94,8 +95,8 @@ fn a_pool_without_a_statement_cache_takes_four_round_trips_for_a_section_even_af
 fn an_applications_error_type_covers_a_job_and_its_work() {
     let (database, job) = (database(), SingletonJob::new(unique_name("job")).unwrap());
     let run = |job: SingletonJob| job.run(&mut database.connect(), |conn| Ok(failing_query(conn)?));
-    assert!(matches!(run(job.clone()), Err(ShopError::Database(_))));
-    assert!(matches!(run(job.once_per(NEVER)), Err(ShopError::Job(JobError::NoLedger { .. }))));
+    assert_matches!(run(job.clone()), Err(ShopError::Database(_)));
+    assert_matches!(run(job.once_per(NEVER)), Err(ShopError::Job(JobError::NoLedger { .. })));
 }
 
 #[test]
@@ -104,14 +105,14 @@ fn an_applications_error_type_reports_only_transient_errors_as_busy() {
     let _holder = hold_elsewhere(&busy);
     let sell =
         |name: &str| connect().with_named_lock_transaction(name, Duration::ZERO, |conn| Ok(failing_query(conn)?));
-    assert!(matches!(sell(&busy), Err(ShopError::Busy(NamedLockError::Timeout { .. }))));
-    assert!(matches!(sell(""), Err(ShopError::Lock(NamedLockError::InvalidName { .. }))));
-    assert!(matches!(sell(&free), Err(ShopError::Database(_))));
+    assert_matches!(sell(&busy), Err(ShopError::Busy(NamedLockError::Timeout { .. })));
+    assert_matches!(sell(""), Err(ShopError::Lock(NamedLockError::InvalidName { .. })));
+    assert_matches!(sell(&free), Err(ShopError::Database(_)));
 
     let locks = NamedLockPool::new(pool_of_one());
     let _only_connection = locks.pool().get().unwrap();
     let exhausted = locks.with_named_lock(&free, Duration::from_millis(100), |_| Ok(()));
-    assert!(matches!(exhausted, Err(ShopError::Busy(NamedLockError::NoConnection { .. }))));
+    assert_matches!(exhausted, Err(ShopError::Busy(NamedLockError::NoConnection { .. })));
 }
 
 #[test]
@@ -122,7 +123,8 @@ fn an_applications_error_type_reports_a_nested_section_as_busy_after_the_outer_c
         conn.batch_execute("CREATE TABLE written (id INT)")?;
         conn.with_named_lock(&inner, Duration::ZERO, |_| Ok(()))
     });
-    assert!(matches!(nested, Err(ShopError::Busy(_))) && database.has_table("written"), "{nested:?}");
+    assert_matches!(nested, Err(ShopError::Busy(_)));
+    assert!(database.has_table("written"), "{nested:?}");
 }
 
 #[test]
@@ -200,7 +202,7 @@ fn without_checkout_tests_a_lock_pool_replaces_closed_connections_and_a_plain_se
     };
     let lock = NamedLock::new(unique_name("untested")).unwrap().timeout(AMPLE_TIME);
     close_idle_connection();
-    assert!(matches!(lock.section(&mut pool.get().unwrap(), |_| ()), Err(NamedLockError::Broken { .. })));
+    assert_matches!(lock.section(&mut pool.get().unwrap(), |_| ()), Err(NamedLockError::Broken { .. }));
     close_idle_connection();
     NamedLockPool::new(pool).run(&lock, |_| Ok::<_, NamedLockError>(())).unwrap();
 }

@@ -1,7 +1,7 @@
 //! Tests "A complete service" in docs/migrations.md.
 
 use std::{
-    fs,
+    assert_matches, fs,
     os::unix::{fs::symlink, net::UnixListener},
     panic::{AssertUnwindSafe, catch_unwind},
     sync::mpsc,
@@ -78,7 +78,7 @@ fn rows_are_not_copied_twice_if_the_server_finishes_the_statement_of_a_killed_ho
     killed.proxy.close();
     assert!(!killed.call.join().unwrap());
     assert_eq!(holder(lock.as_str()), Some(killed.session), "the running statement keeps the lock");
-    assert!(matches!(tick(&other_host, copy).unwrap(), JobOutcome::Busy(_)));
+    assert_matches!(tick(&other_host, copy).unwrap(), JobOutcome::Busy(_));
 
     killed.row_holder.batch_execute("COMMIT").unwrap();
     assert_free_soon(lock.as_str());

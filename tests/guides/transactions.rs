@@ -1,5 +1,7 @@
 //! Tests what the guides say about which writes are committed.
 
+use std::assert_matches;
+
 use diesel::{connection::SimpleConnection, prelude::*, result::Error::NotFound};
 use diesel_named_lock::{
     NamedLock,
@@ -41,11 +43,11 @@ fn lost_is_classified_as_committed_only_if_the_closure_returned_ok() {
     };
     let inner = lock.clone().reentrant();
     let outcome = run_and_classify(&lock, &mut database.connect(), |conn| inner.run(conn, write_and_lose));
-    assert!(matches!(outcome, Err(NotCommitted(Lost { .. }))), "{outcome:?}");
+    assert_matches!(outcome, Err(NotCommitted(Lost { .. })));
     assert_eq!(committed_rows(&database), 0);
 
     let outcome = run_and_classify(&lock, &mut database.connect(), write_and_lose);
-    assert!(matches!(outcome, Err(Committed(Lost { .. }))), "{outcome:?}");
+    assert_matches!(outcome, Err(Committed(Lost { .. })));
     assert_eq!(committed_rows(&database), 1);
 }
 
@@ -57,15 +59,15 @@ fn a_failure_of_the_wait_of_begin_or_of_the_closure_is_classified_as_not_committ
 
     let holder = hold_elsewhere(lock.names()[0].as_str());
     let outcome = run_and_classify(&lock.clone().no_wait(), conn, |conn| Ok(insert(conn)?));
-    assert!(matches!(outcome, Err(NotCommitted(Timeout { .. }))), "{outcome:?}");
+    assert_matches!(outcome, Err(NotCommitted(Timeout { .. })));
     drop(holder);
 
     let outcome = run_and_classify(&lock, conn, |conn| Ok(insert(conn).and_then(|()| failing_query(conn))?));
-    assert!(matches!(outcome, Err(NotCommitted(Sql(_)))), "{outcome:?}");
+    assert_matches!(outcome, Err(NotCommitted(Sql(_))));
 
     proxy.interrupt(1, "BEGIN");
     let outcome = run_and_classify(&lock, conn, |conn| Ok(insert(conn)?));
-    assert!(matches!(outcome, Err(NotCommitted(Sql(_)))), "{outcome:?}");
+    assert_matches!(outcome, Err(NotCommitted(Sql(_))));
     assert_eq!(committed_rows(&database), 0);
 }
 
@@ -79,14 +81,14 @@ fn a_failed_commit_is_classified_as_unknown_whether_or_not_the_server_executed_i
         wait_until("the session to end", || !is_alive(session));
         Ok(())
     });
-    assert!(matches!(outcome, Err(Unknown(Sql(_)))), "{outcome:?}");
+    assert_matches!(outcome, Err(Unknown(Sql(_))));
     assert_eq!(committed_rows(&database), 0);
 
     let proxy = InterruptingProxy::to(&database.tcp_url());
     let conn = &mut DbConnection::establish(proxy.url()).unwrap();
     proxy.interrupt_after("COMMIT");
     let outcome = run_and_classify(&lock, conn, |conn| Ok(insert(conn)?));
-    assert!(matches!(outcome, Err(Unknown(Sql(_)))), "{outcome:?}");
+    assert_matches!(outcome, Err(Unknown(Sql(_))));
     assert_eq!(committed_rows(&database), 1);
 }
 

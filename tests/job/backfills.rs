@@ -1,6 +1,6 @@
 //! Tests a job that runs both for keys and for periods under one name.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use diesel::connection::SimpleConnection;
 use diesel_named_lock::job::{JobError, JobOutcome, JobState, SingletonJob, read_ledger};
@@ -73,9 +73,9 @@ fn a_running_key_is_busy_while_the_finished_period_stays_not_due() {
     assert_runs(&periodic, &mut conn);
     during_run(&key, &database, || {
         let states = Vec::from_iter(read_ledger(&mut conn).unwrap().into_iter().map(|entry| entry.status.state));
-        assert!(matches!(states[..], [JobState::Succeeded { .. }, JobState::Running]), "{states:?}");
-        assert!(matches!(run(&key.clone().wait_for_lock(Duration::ZERO), &mut conn), Ok(JobOutcome::Busy(_))));
-        assert!(matches!(run(&periodic, &mut conn), Ok(JobOutcome::NotDue { .. })));
+        assert_matches!(states[..], [JobState::Succeeded { .. }, JobState::Running]);
+        assert_matches!(run(&key.clone().wait_for_lock(Duration::ZERO), &mut conn), Ok(JobOutcome::Busy(_)));
+        assert_matches!(run(&periodic, &mut conn), Ok(JobOutcome::NotDue { .. }));
     });
 }
 
@@ -178,5 +178,5 @@ fn making_a_key_with_an_interval_due_starts_its_attempts_again() {
     key.make_due(&mut conn).unwrap();
     (0..3).for_each(|_| run_and_fail(&key, &mut conn));
     assert_eq!(database.status(&key).runs, 5);
-    assert!(matches!(run(&key, &mut conn), Err(JobError::GivenUp { attempts: 3, .. })));
+    assert_matches!(run(&key, &mut conn), Err(JobError::GivenUp { attempts: 3, .. }));
 }

@@ -1,6 +1,6 @@
 //! Tests the errors for invalid job options, a missing ledger table, missing privileges and open transactions.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use diesel::prelude::*;
 use diesel_named_lock::{
@@ -113,7 +113,7 @@ fn the_longest_interval_is_accepted() {
 fn an_invalid_lock_name_is_an_invalid_job_name() {
     for bad in ["", &"x".repeat(65), "job🔒", "nul\0"] {
         let refused = SingletonJob::new(bad);
-        assert!(matches!(refused, Err(JobError::Lock(NamedLockError::InvalidName(_)))), "{bad:?}: {refused:?}");
+        assert_matches!(refused, Err(JobError::Lock(NamedLockError::InvalidName(_))), "{bad:?}");
     }
 }
 
@@ -123,9 +123,9 @@ fn without_the_ledger_the_job_does_not_run_and_the_error_names_the_migration() {
     let (mut conn, job) = (database.connect(), job("no_table").at_most_every(HOUR));
     for _ in 0..2 {
         let refused = job.run(&mut conn, |_| -> Result<(), JobError> { unreachable!("no ledger") }).unwrap_err();
-        assert!(matches!(refused, JobError::NoLedger { .. }), "{refused:?}");
+        assert_matches!(refused, JobError::NoLedger { .. });
         assert!(refused.to_string().contains("create_named_lock_ledger"), "{refused}");
-        assert!(matches!(job.status(&mut conn), Err(JobError::NoLedger { .. })));
+        assert_matches!(job.status(&mut conn), Err(JobError::NoLedger { .. }));
     }
     assert_free(job.name().as_str());
     conn.transaction(|conn| diesel::sql_query("SELECT 1").execute(conn)).expect("a working connection");
@@ -138,9 +138,9 @@ fn without_a_database_or_the_select_privilege_the_error_is_no_ledger() {
     let mut without_database = DbConnection::establish(&server().url().replacen("/test", "", 1)).expect("a connection");
     for conn in [&mut insert_only, &mut without_database] {
         let job = job("unreadable").at_most_every(HOUR);
-        assert!(matches!(run(&job, conn), Err(JobError::NoLedger { .. })));
-        assert!(matches!(run(&job.clone().per_database(), conn), Err(JobError::NoLedger { .. })));
-        assert!(matches!(job.status(conn), Err(JobError::NoLedger { .. })));
+        assert_matches!(run(&job, conn), Err(JobError::NoLedger { .. }));
+        assert_matches!(run(&job.clone().per_database(), conn), Err(JobError::NoLedger { .. }));
+        assert_matches!(job.status(conn), Err(JobError::NoLedger { .. }));
         conn.transaction(|conn| diesel::sql_query("SELECT 1").execute(conn)).expect("a working connection");
     }
 }
@@ -150,10 +150,11 @@ fn make_due_names_a_missing_privilege_and_a_missing_table() {
     let (database, job) = (database_with_ledger(), job("denied").once_for(1));
     let mut conn = database.connect_with_grants(&["SELECT, INSERT ON *"]);
     let error = job.make_due(&mut conn).unwrap_err();
-    assert!(matches!(error, JobError::Ledger { .. }) && error.to_string().contains("UPDATE"), "{error}");
+    assert_matches!(error, JobError::Ledger { .. });
+    assert!(error.to_string().contains("UPDATE"), "{error}");
     assert!(!error.is_transient());
     database.undo_migration();
-    assert!(matches!(job.make_due(&mut conn), Err(JobError::NoLedger { .. })));
+    assert_matches!(job.make_due(&mut conn), Err(JobError::NoLedger { .. }));
 }
 
 #[test]
@@ -162,7 +163,7 @@ fn a_ledger_that_can_not_be_read_for_another_reason_is_not_reported_as_missing()
     let mut conn = database.connect();
     diesel::sql_query("ALTER TABLE named_lock_ledger DROP COLUMN host").execute(&mut conn).unwrap();
     let refused = job("broken").at_most_every(HOUR).run(&mut conn, |_| -> Result<(), JobError> { unreachable!() });
-    assert!(matches!(refused, Err(JobError::Ledger { .. })), "{refused:?}");
+    assert_matches!(refused, Err(JobError::Ledger { .. }));
 }
 
 #[test]
@@ -171,7 +172,7 @@ fn the_closure_does_not_run_if_the_start_cannot_be_recorded() {
     let mut conn = database.connect();
     diesel::sql_query("SET SESSION TRANSACTION READ ONLY").execute(&mut conn).unwrap();
     let refused = job("read_only").at_most_every(HOUR).run(&mut conn, |_| -> Result<(), JobError> { unreachable!() });
-    assert!(matches!(refused, Err(JobError::Ledger { .. })), "{refused:?}");
+    assert_matches!(refused, Err(JobError::Ledger { .. }));
 }
 
 #[test]
@@ -179,14 +180,14 @@ fn a_job_inside_a_transaction_is_refused() {
     let database = database_with_ledger();
     let (mut conn, job) = (database.connect(), job("inside").at_most_every(HOUR));
     let refused = conn.transaction(|conn| run(&job, conn));
-    assert!(matches!(refused, Err(JobError::Lock(NamedLockError::OpenTransaction { .. }))), "{refused:?}");
+    assert_matches!(refused, Err(JobError::Lock(NamedLockError::OpenTransaction { .. })));
 }
 
 #[test]
 fn a_job_error_survives_conversion_to_a_diesel_error_and_back() {
     let refused: QueryResult<_> = job("travels").once_for("").run(&mut connect(), |_| Ok(()));
-    assert!(matches!(JobError::from(refused.unwrap_err()), JobError::InvalidKey { .. }));
+    assert_matches!(JobError::from(refused.unwrap_err()), JobError::InvalidKey { .. });
     let lock = JobError::from(NamedLockError::from(InvalidName::Empty));
     let converted = JobError::from(diesel::result::Error::from(lock));
-    assert!(matches!(converted, JobError::Lock(NamedLockError::InvalidName(InvalidName::Empty))), "{converted:?}");
+    assert_matches!(converted, JobError::Lock(NamedLockError::InvalidName(InvalidName::Empty)));
 }

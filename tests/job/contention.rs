@@ -1,6 +1,7 @@
 //! Tests what a call returns while another session holds the job's lock.
 
 use std::{
+    assert_matches,
     sync::{Barrier, mpsc},
     thread,
     time::Duration,
@@ -67,7 +68,7 @@ fn a_period_fails_while_the_run_of_the_previous_one_continues() {
     set_clock(&mut slow, HOUR);
     let outcome = job.run(&mut slow, |_| {
         set_clock(&mut conn, 2 * HOUR);
-        assert!(matches!(run(&job, &mut conn), Ok(JobOutcome::Busy(Some(_)))));
+        assert_matches!(run(&job, &mut conn), Ok(JobOutcome::Busy(Some(_))));
         set_clock(&mut conn, DAY + HOUR);
         assert_reports_other_work(&job, &mut conn);
         Ok::<_, JobError>(())
@@ -80,7 +81,7 @@ fn work_that_waits_for_its_retry_is_not_due_whoever_holds_the_lock() {
     let (database, job) = (database_with_ledger(), job("waits").once_for(1).retry_abandoned_after(HOUR));
     abandon(&job, &database);
     let _holder = hold_elsewhere(job.name().as_str());
-    assert!(matches!(run(&job, &mut database.connect()), Ok(JobOutcome::NotDue { next: Some(_) })));
+    assert_matches!(run(&job, &mut database.connect()), Ok(JobOutcome::NotDue { next: Some(_) }));
 }
 
 #[test]
@@ -112,7 +113,7 @@ fn a_host_gets_no_error_and_makes_no_attempt_if_the_winner_has_yet_to_record_its
             assert_eq!(winner.join().unwrap().is_ok(), succeeds);
         }));
         let outcome = run(&job, &mut loser).unwrap();
-        assert!(matches!((succeeds, &outcome), (true, JobOutcome::NotDue { .. }) | (false, JobOutcome::Busy(_))));
+        assert_matches!((succeeds, &outcome), (true, JobOutcome::NotDue { .. }) | (false, JobOutcome::Busy(_)));
     }
 }
 
@@ -150,7 +151,7 @@ fn a_call_that_finds_the_same_work_running_takes_9_round_trips() {
     let database = database_with_ledger();
     let mut conn = database.connect();
     for job in &schedules(&job("busy"))[..3] {
-        let assert_busy = |conn: &mut DbConnection| assert!(matches!(run(job, conn), Ok(JobOutcome::Busy(Some(_)))));
+        let assert_busy = |conn: &mut DbConnection| assert_matches!(run(job, conn), Ok(JobOutcome::Busy(Some(_))));
         during_run(job, &database, || {
             warm_up(|| assert_busy(&mut conn));
             assert_eq!(count_round_trips(&mut conn, assert_busy), 9);

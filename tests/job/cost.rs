@@ -1,6 +1,6 @@
 //! Tests how many round trips a job takes, according to the server's status counters.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use diesel::{prelude::*, sql_query};
 use diesel_named_lock::job::{JobError, JobOutcome, JobState, SingletonJob};
@@ -50,7 +50,7 @@ fn a_run_takes_13_round_trips_a_first_run_16_and_a_call_that_is_not_due_3() {
     assert_eq!(next.each_ref().map(&mut cost_of_run), [13; 3]);
     for done in [hourly.at_most_every(HOUR), keyed.once_for(1), both.at_most_every(HOUR).once_for(3)] {
         let not_due = count_round_trips(&mut conn, |conn| {
-            assert!(matches!(run(&done, conn).unwrap(), JobOutcome::NotDue { .. }));
+            assert_matches!(run(&done, conn).unwrap(), JobOutcome::NotDue { .. });
         });
         let status = count_round_trips(&mut conn, |conn| drop(done.status(conn).unwrap()));
         assert_eq!((not_due, status), (3, 2), "{done:?}");

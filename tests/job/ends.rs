@@ -1,6 +1,7 @@
 //! Tests what a job returns and records when its closure succeeds, fails or panics.
 
 use std::{
+    assert_matches,
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     sync::{Arc, Mutex},
     thread,
@@ -41,7 +42,7 @@ fn the_closures_error_is_returned_unchanged_and_its_text_is_recorded() {
     let database = database_with_ledger();
     let job = job("error").at_most_every(HOUR);
     let outcome = job.run(&mut database.connect(), |_| Err::<(), _>(AppError::NoPaper(2)));
-    assert!(matches!(outcome, Err(AppError::NoPaper(2))), "{outcome:?}");
+    assert_matches!(outcome, Err(AppError::NoPaper(2)));
     assert_eq!(recorded_error(&database, &job), "no paper in tray 2");
 }
 
@@ -113,10 +114,7 @@ fn a_transaction_left_open_is_rolled_back_before_the_end_is_recorded() {
         conn.batch_execute("INSERT INTO written VALUES (1)")?;
         Ok::<_, JobError>(())
     });
-    assert!(
-        matches!(outcome, Err(JobError::Lock(NamedLockError::TransactionLeftOpen { depth: Some(1), .. }))),
-        "{outcome:?}"
-    );
+    assert_matches!(outcome, Err(JobError::Lock(NamedLockError::TransactionLeftOpen { depth: Some(1), .. })));
     assert!(recorded_error(&database, &job).contains("left a transaction open"));
     assert_eq!(number(&mut conn, "SELECT COUNT(*) AS number FROM written"), Some(0));
 }
@@ -127,7 +125,7 @@ fn inside_a_test_transaction_a_job_runs_and_commits_nothing() {
     let (mut conn, job) = (database.connect(), job("test_transaction").at_most_every(HOUR));
     conn.begin_test_transaction().unwrap();
     assert_eq!(run(&job, &mut conn).unwrap(), RAN);
-    assert!(matches!(job.status(&mut conn).unwrap().unwrap().state, JobState::Succeeded { .. }));
+    assert_matches!(job.status(&mut conn).unwrap().unwrap().state, JobState::Succeeded { .. });
     assert_eq!(job.status(&mut database.connect()).unwrap(), None);
 }
 
@@ -139,13 +137,13 @@ fn a_success_that_cannot_be_recorded_returns_not_recorded() {
         conn.batch_execute("DELETE FROM named_lock_ledger")?;
         Ok::<_, JobError>(())
     });
-    assert!(matches!(outcome, Err(JobError::NotRecorded { source: DieselError::NotFound, .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(JobError::NotRecorded { source: DieselError::NotFound, .. }));
     let outcome = job.run(&mut conn, |_| {
         database.undo_migration();
         Ok::<_, JobError>(())
     });
     let error = outcome.unwrap_err();
-    assert!(matches!(error, JobError::NotRecorded { .. }), "{error:?}");
+    assert_matches!(error, JobError::NotRecorded { .. });
     assert!(error.to_string().contains("has run and succeeded"), "{error}");
     assert_free(job.name().as_str());
 }
@@ -158,7 +156,7 @@ fn the_closures_error_takes_precedence_over_a_ledger_error() {
         database.undo_migration();
         Err::<(), _>(AppError::NoPaper(3))
     });
-    assert!(matches!(outcome, Err(AppError::NoPaper(3))), "{outcome:?}");
+    assert_matches!(outcome, Err(AppError::NoPaper(3)));
 }
 
 /// Another session locks the job's row, so that the job's `UPDATE` blocks until the test kills it.
@@ -179,7 +177,7 @@ fn the_end_of_a_run_is_recorded_although_its_update_is_killed() {
         })
     });
     assert_eq!(outcome.unwrap(), RAN);
-    assert!(matches!(database.status(&job).state, JobState::Succeeded { .. }));
+    assert_matches!(database.status(&job).state, JobState::Succeeded { .. });
 }
 
 /// An error whose `Display` implementation fails, panics or writes nothing.
@@ -249,7 +247,7 @@ fn the_password_of_a_url_is_hidden_in_the_ledger_but_not_from_the_caller() {
         assert_eq!(error.to_string(), message);
         for job in [SingletonJob::new(job.name()).unwrap(), job] {
             let state = database.status(&job).state;
-            assert!(matches!(&state, JobState::Failed { error, .. } if *error == stored), "{state:?}");
+            assert_matches!(&state, JobState::Failed { error, .. } if *error == stored);
         }
     }
 }

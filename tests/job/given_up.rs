@@ -1,5 +1,7 @@
 //! Tests how a job reports that it is given up, which means that it has used all of its attempts.
 
+use std::assert_matches;
+
 use diesel::connection::SimpleConnection;
 use diesel_named_lock::job::{JobError, JobOutcome, SingletonJob, read_ledger};
 use log::Level;
@@ -22,12 +24,10 @@ fn after_the_last_attempt_is_killed_the_error_log_and_status_report_given_up() {
             assert_eq!(logs_given_up(|| abandon(&job, &database)), is_last);
             assert_eq!([database.status(&job).given_up, is_listed()], [is_last; 2]);
         }
-        assert!(logs_given_up(|| assert!(matches!(run(&job, &mut conn), Ok(JobOutcome::NotDue { .. })))));
+        assert!(logs_given_up(|| assert_matches!(run(&job, &mut conn), Ok(JobOutcome::NotDue { .. }))));
         let error = run(&job.clone().fail_if_given_up(), &mut conn).unwrap_err();
-        assert!(
-            matches!(error, JobError::GivenUp { attempts: 2, .. }) && error.to_string().contains("given up"),
-            "{error}"
-        );
+        assert_matches!(error, JobError::GivenUp { attempts: 2, .. });
+        assert!(error.to_string().contains("given up"), "{error}");
         assert!(!error.work_ran() && !error.is_transient());
         job.make_due(&mut conn).unwrap();
         assert!(!is_listed());
@@ -40,7 +40,7 @@ fn a_last_attempt_that_is_running_or_has_succeeded_is_not_given_up() {
     let (mut conn, job) = (database.connect(), job("last").once_for(1).max_attempts(1).fail_if_given_up());
     during_run(&job, &database, || {
         assert!(!database.status(&job).given_up && job.given_up_keys(&mut conn).unwrap().is_empty());
-        assert!(matches!(run(&job, &mut conn), Ok(JobOutcome::Busy(_))));
+        assert_matches!(run(&job, &mut conn), Ok(JobOutcome::Busy(_)));
     });
     assert_eq!(run(&job, &mut conn).unwrap(), NEVER_AGAIN);
     assert!(!database.status(&job).given_up);

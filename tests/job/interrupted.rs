@@ -1,6 +1,7 @@
 //! Tests jobs whose ledger statements are interrupted by `KILL QUERY`.
 
 use std::{
+    assert_matches,
     sync::atomic::{AtomicU64, Ordering},
     time::{Duration, Instant},
 };
@@ -41,7 +42,7 @@ fn a_run_is_recorded_although_ledger_statements_are_interrupted_repeatedly() {
         assert_eq!(run(&job, &mut conn).unwrap(), RAN, "{statement} interrupted {times} times");
         assert_eq!(proxy.interrupted(), times, "{statement}");
         let last = database.status(&job);
-        assert!(matches!(last.state, JobState::Succeeded { .. }), "{statement} interrupted {times} times: {last:?}");
+        assert_matches!(last.state, JobState::Succeeded { .. }, "{statement} interrupted {times} times: {last:?}");
         assert_eq!((last.runs, last.connection_id.get()), (1, id(&mut conn)), "{statement} interrupted {times} times");
         proxy.interrupt(times, statement);
         assert_eq!(run(&job, &mut conn).unwrap(), NEVER_AGAIN, "{statement} interrupted {times} times");
@@ -96,7 +97,7 @@ fn an_interrupted_rollback_in_the_closure_fails_the_run_and_commits_nothing() {
             matches!(outcome, Err(JobError::Lock(NamedLockError::TransactionLeftOpen { depth: None, .. })));
         assert_eq!((outcome.is_err(), is_left_open), (true, swallows), "{outcome:?}");
         let state = database.status(&job).state;
-        assert!(matches!(state, JobState::Failed { .. }), "interrupted {times} times: {state:?}");
+        assert_matches!(state, JobState::Failed { .. }, "interrupted {times} times");
         assert_eq!(number(&mut database.connect(), "SELECT COUNT(*) AS number FROM written"), Some(0));
         assert_eq!((id(&mut conn), holder(job.name().as_str())), (own, None));
     }
@@ -110,8 +111,8 @@ fn a_ledger_is_not_reported_as_missing_if_every_read_is_interrupted() {
     let (proxy, mut conn) = connect_through_proxy(&database);
     let job = job("interrupted_on").at_most_every(HOUR);
     proxy.interrupt(u32::MAX, "named_lock_ledger");
-    assert!(matches!(run(&job, &mut conn), Err(JobError::Ledger { .. })));
-    assert!(matches!(job.status(&mut conn), Err(JobError::Ledger { .. })));
+    assert_matches!(run(&job, &mut conn), Err(JobError::Ledger { .. }));
+    assert_matches!(job.status(&mut conn), Err(JobError::Ledger { .. }));
     proxy.interrupt(0, "");
     assert_eq!(run(&job, &mut conn).unwrap(), RAN, "on the same connection");
 }
@@ -157,12 +158,12 @@ fn run_jobs_under_kill_query(database: &Database, has_hook: bool) {
                 Ok(outcome) => {
                     assert_eq!(outcome, RAN);
                     let last = database.status(&job);
-                    assert!(matches!(last.state, JobState::Succeeded { .. }), "{last:?}");
+                    assert_matches!(last.state, JobState::Succeeded { .. }, "{last:?}");
                     assert_eq!(last.runs, 1, "{last:?}");
                     ran += 1;
                     // If an interrupted query returned no rows, `status` would wrongly report that the job never ran.
                     let seen = job.status(&mut conn).map(|last| last.is_some());
-                    assert!(matches!(seen, Ok(true) | Err(JobError::Ledger { .. })), "{seen:?}");
+                    assert_matches!(seen, Ok(true) | Err(JobError::Ledger { .. }));
                     let second = run(&job, &mut conn);
                     assert!(!matches!(second, Ok(JobOutcome::Ran(()))), "{second:?}");
                 }
@@ -225,7 +226,7 @@ fn a_run_returns_not_recorded_if_every_attempt_to_commit_is_interrupted() {
         proxy.interrupt(u32::MAX, "COMMIT AND");
         Ok::<_, JobError>(conn.batch_execute("BEGIN")?)
     });
-    assert!(matches!(outcome, Err(JobError::NotRecorded { .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(JobError::NotRecorded { .. }));
 }
 
 /// If the job ignored the failed `UPDATE`, each call would restart the interval from the current time. The job would
@@ -239,7 +240,7 @@ fn failing_to_record_that_the_clock_was_set_back_is_an_error() {
     set_clock(&mut conn, HOUR);
     proxy.interrupt(u32::MAX, "UPDATE named_lock_ledger");
     let outcome = run(&job, &mut conn);
-    assert!(matches!(outcome, Err(JobError::Ledger { .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(JobError::Ledger { .. }));
 }
 
 /// The session has an open transaction that has already read the ledger. Until that transaction is committed, its

@@ -1,6 +1,7 @@
 //! Tests jobs that run many keys on several machines, with and without `lock_per_key`.
 
 use std::{
+    assert_matches,
     sync::{Mutex, mpsc},
     thread,
     time::Duration,
@@ -32,7 +33,7 @@ fn assert_each_key_runs_once(machines: [&SingletonJob; 3], keys: u64) {
     done.sort_unstable();
     assert_eq!(done, Vec::from_iter(0..keys));
     let status = database.status(machines[0]);
-    assert!(matches!(status.state, JobState::Succeeded { .. }), "{status:?}");
+    assert_matches!(status.state, JobState::Succeeded { .. }, "{status:?}");
     assert_eq!((status.runs, status.failures), (keys, 0));
 }
 
@@ -58,7 +59,7 @@ fn keys_with_their_own_locks_run_concurrently_and_all_update_the_jobs_status() {
             assert_eq!(Vec::from_iter(states), vec![JobState::Running; 3]);
         });
         run_and_fail(&job.clone().once_for("tomorrow"), &mut conn);
-        assert!(matches!(database.health(&job), (Some(_), 1)));
+        assert_matches!(database.health(&job), (Some(_), 1));
     });
     let (success, failures) = database.health(&job);
     assert!(failures == 0 && success >= database.health(&job.once_for("last year")).0);
@@ -88,7 +89,7 @@ fn a_key_that_runs_under_the_job_lock_is_reported_as_busy_without_waiting() {
     during_run(&shared, &database, || {
         let mut conn = database.connect();
         conn.set_instrumentation(before_each_statement(|sql| assert!(!sql.contains("GET_LOCK("), "{sql}")));
-        assert!(matches!(run(&shared.clone().lock_per_key(), &mut conn), Ok(JobOutcome::Busy(_))));
+        assert_matches!(run(&shared.clone().lock_per_key(), &mut conn), Ok(JobOutcome::Busy(_)));
     });
 }
 
@@ -134,9 +135,9 @@ fn a_caller_that_times_out_learns_whether_its_own_key_or_another_is_running() {
         assert_runs(&done, &mut conn);
         during_run(&running, &database, || {
             assert_eq!(run(&done, &mut conn).unwrap(), NEVER_AGAIN);
-            assert!(matches!(run(&running, &mut conn), Ok(JobOutcome::Busy(Some(_)))));
+            assert_matches!(run(&running, &mut conn), Ok(JobOutcome::Busy(Some(_))));
             let error = run(&blocked, &mut conn).unwrap_err();
-            assert!(matches!(error, JobError::OtherKeyRunning { holder: Some(_), .. }), "{error:?}");
+            assert_matches!(error, JobError::OtherKeyRunning { holder: Some(_), .. });
             assert!(error.is_transient() && !error.work_ran());
             assert!(error.to_string().contains("has not run for key \"blocked\""), "{error}");
         });
@@ -175,6 +176,6 @@ fn a_keys_error_is_copied_intact_to_the_jobs_status_in_utf8mb4_and_latin1_sessio
         conn.batch_execute(&format!("SET NAMES {charset}")).unwrap();
         job.clone().once_for(charset).run(&mut conn, |_| Err::<(), _>(anyhow::anyhow!("größe 🔒?"))).unwrap_err();
         let state = database.status(&job).state;
-        assert!(matches!(&state, JobState::Failed { error, .. } if error == "größe 🔒?"), "{state:?}");
+        assert_matches!(&state, JobState::Failed { error, .. } if error == "größe 🔒?");
     }
 }

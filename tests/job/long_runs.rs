@@ -1,6 +1,6 @@
 //! Tests runs that last longer than `wait_timeout` or the idle limit, and hosts that become unreachable during a run.
 
-use std::{sync::mpsc, time::Duration};
+use std::{assert_matches, sync::mpsc, time::Duration};
 
 use diesel::{connection::SimpleConnection, prelude::*};
 use diesel_named_lock::{
@@ -40,7 +40,7 @@ fn the_watch_reports_a_killed_session_to_the_closure() {
         assert!(watch.lost(PATIENCE));
         Ok(())
     });
-    assert!(matches!(outcome, Err(JobError::Lock(NamedLockError::Lost { .. }))), "{outcome:?}");
+    assert_matches!(outcome, Err(JobError::Lock(NamedLockError::Lost { .. })));
 }
 
 #[test]
@@ -57,7 +57,7 @@ fn in_a_partition_the_watch_reports_the_loss_and_another_host_takes_over() {
         assert_eq!(assert_runs(&job, &mut database.connect()).attempt, 2);
         Ok(())
     });
-    assert!(matches!(outcome, Err(JobError::Lock(NamedLockError::Lost { idle_limit: None, .. }))), "{outcome:?}");
+    assert_matches!(outcome, Err(JobError::Lock(NamedLockError::Lost { idle_limit: None, .. })));
 }
 
 #[test]
@@ -69,7 +69,7 @@ fn if_the_closure_is_idle_for_too_long_the_error_names_the_limit_and_the_fix() {
     });
     let error = outcome.unwrap_err();
     assert!(["idle limit of 10s", "`run_kept_alive`"].iter().all(|part| error.to_string().contains(part)), "{error}");
-    assert!(matches!(error.into(), JobError::Lock(NamedLockError::Lost { .. })));
+    assert_matches!(error.into(), JobError::Lock(NamedLockError::Lost { .. }));
 }
 
 /// The caller gets the closure's error, which only says that the connection is gone. So the idle limit has to be named

@@ -1,5 +1,7 @@
 //! Tests runs that lose their lock while the closure runs, and which errors count as transient.
 
+use std::assert_matches;
+
 use diesel::{connection::SimpleConnection, r2d2::Pool};
 use diesel_named_lock::{
     NamedLockError,
@@ -20,7 +22,7 @@ fn a_run_whose_session_is_killed_is_an_error_and_shows_as_abandoned() {
         wait_until("the killed session to be gone", || !is_alive(own));
         Ok::<_, JobError>(())
     });
-    assert!(matches!(outcome, Err(JobError::Lock(NamedLockError::Lost { .. }))), "{outcome:?}");
+    assert_matches!(outcome, Err(JobError::Lock(NamedLockError::Lost { .. })));
     assert_eq!(database.status(&job).state, JobState::Abandoned);
 }
 
@@ -32,9 +34,9 @@ fn a_run_that_releases_its_lock_by_hand_is_an_error_and_shows_as_failed() {
         release_lock(conn, job.name().as_str());
         Ok::<_, JobError>(())
     });
-    assert!(matches!(outcome, Err(JobError::Lock(NamedLockError::Lost { .. }))), "{outcome:?}");
+    assert_matches!(outcome, Err(JobError::Lock(NamedLockError::Lost { .. })));
     let state = database.status(&job).state;
-    assert!(matches!(&state, JobState::Failed { error, .. } if error.contains("was lost")), "{state:?}");
+    assert_matches!(&state, JobState::Failed { error, .. } if error.contains("was lost"));
 }
 
 /// Once the first run has lost its lock, the second caller can't distinguish that run from an abandoned one. The second
@@ -49,9 +51,9 @@ fn a_run_that_lost_its_lock_does_not_overwrite_the_record_of_a_later_run() {
         assert_eq!(run(&job, &mut second).unwrap(), RAN);
         Ok::<_, JobError>(())
     });
-    assert!(matches!(outcome, Err(JobError::Lock(NamedLockError::Lost { .. }))), "{outcome:?}");
+    assert_matches!(outcome, Err(JobError::Lock(NamedLockError::Lost { .. })));
     let status = database.status(&job);
-    assert!(matches!(status.state, JobState::Succeeded { .. }), "{status:?}");
+    assert_matches!(status.state, JobState::Succeeded { .. }, "{status:?}");
     assert_eq!((status.runs, status.connection_id.get()), (2, id(&mut second)));
 }
 
@@ -64,7 +66,7 @@ fn a_run_that_swaps_its_connection_is_an_error_and_shows_as_abandoned() {
         std::mem::swap(conn, &mut other);
         Ok::<_, JobError>(())
     });
-    assert!(matches!(outcome, Err(JobError::Lock(NamedLockError::ConnectionSwapped { .. }))), "{outcome:?}");
+    assert_matches!(outcome, Err(JobError::Lock(NamedLockError::ConnectionSwapped { .. })));
     assert_free_soon(job.name().as_str());
     assert_eq!(database.status(&job).state, JobState::Abandoned);
 }
@@ -80,7 +82,7 @@ fn a_pool_replaces_the_connection_of_a_run_whose_session_is_killed() {
         wait_until("the killed session to be gone", || !is_alive(own));
         Ok::<_, JobError>(())
     });
-    assert!(matches!(outcome, Err(JobError::Lock(NamedLockError::Lost { .. }))), "{outcome:?}");
+    assert_matches!(outcome, Err(JobError::Lock(NamedLockError::Lost { .. })));
     assert_healthy(&pool, job.name().as_str());
     let again = job.run(&mut pool.get().unwrap(), |_| Ok::<_, JobError>(()));
     assert_eq!(again.unwrap(), RAN);
@@ -94,7 +96,8 @@ fn a_key_does_not_run_if_the_lock_of_its_job_was_lost_during_the_start() {
     let trigger = "CREATE TRIGGER lose AFTER INSERT ON named_lock_ledger FOR EACH ROW";
     conn.batch_execute(&format!("{trigger} DO RELEASE_LOCK('{}')", job.name())).unwrap();
     let error = job.run(&mut conn, |_| -> Result<(), JobError> { panic!("the closure ran") }).unwrap_err();
-    assert!(matches!(error, JobError::Ledger { .. }) && error.to_string().contains("was lost"), "{error}");
+    assert_matches!(error, JobError::Ledger { .. });
+    assert!(error.to_string().contains("was lost"), "{error}");
     assert!(error.is_transient() && !error.work_ran());
     assert_free_soon(job.lock_name().as_str());
 }
@@ -104,8 +107,8 @@ fn an_error_after_a_successful_closure_says_that_it_ran_and_is_not_transient() {
     let (database, job) = (database_with_ledger(), job("ran").once_for(1).idle_limit(HOUR));
     let [lost, not_recorded] = [&format!("DO RELEASE_LOCK('{}')", job.name()), "DELETE FROM named_lock_ledger"]
         .map(|sql| JobError::from(job.run(&mut database.connect(), |conn| conn.batch_execute(sql)).unwrap_err()));
-    assert!(matches!(lost, JobError::Lock(NamedLockError::Lost { idle_limit: None, .. })), "{lost}");
-    assert!(matches!(not_recorded, JobError::NotRecorded { .. }), "{not_recorded}");
+    assert_matches!(lost, JobError::Lock(NamedLockError::Lost { idle_limit: None, .. }));
+    assert_matches!(not_recorded, JobError::NotRecorded { .. });
     assert!([lost, not_recorded].iter().all(|error| error.work_ran() && !error.is_transient()));
 }
 

@@ -1,6 +1,6 @@
 //! Tests `make_due` and `remove_keys_older_than`.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use diesel::{connection::SimpleConnection, dsl::sql, prelude::*, sql_types::Text};
 use diesel_named_lock::{
@@ -25,7 +25,7 @@ fn a_job_that_is_made_due_runs_once_more_and_keeps_its_history() {
         }
         assert_eq!(database.health(&job), (Some(now), 0));
         assert_eq!(assert_runs(&job, &mut conn).attempt, 1);
-        assert!(matches!(run(&job, &mut conn), Ok(JobOutcome::NotDue { .. })), "{job:?}");
+        assert_matches!(run(&job, &mut conn), Ok(JobOutcome::NotDue { .. }), "{job:?}");
     }
 }
 
@@ -49,7 +49,7 @@ fn a_job_that_is_made_due_while_it_runs_is_due_when_it_has_ended() {
     let (mut conn, job) = (database.connect(), job("meanwhile").once_for(1));
     during_run(&job.clone().lock_per_key(), &database, || {
         job.make_due(&mut conn).unwrap();
-        assert!(matches!(run(&job, &mut conn), Ok(JobOutcome::Busy(_))));
+        assert_matches!(run(&job, &mut conn), Ok(JobOutcome::Busy(_)));
     });
     assert_runs(&job, &mut conn);
 }
@@ -79,7 +79,7 @@ fn make_due_and_key_removal_are_refused_inside_a_transaction() {
     let job = job("inside").once_for(1);
     database.connect().test_transaction(|conn| {
         for refused in [job.make_due(conn), job.remove_keys_older_than(conn, DAY).map(drop)] {
-            assert!(matches!(refused, Err(JobError::Lock(NamedLockError::OpenTransaction { .. }))), "{refused:?}");
+            assert_matches!(refused, Err(JobError::Lock(NamedLockError::OpenTransaction { .. })));
         }
         QueryResult::Ok(())
     });
@@ -128,7 +128,7 @@ fn with_100_000_keys_a_run_reads_few_rows_and_removal_uses_batches_that_avoid_lo
         let periodic = job.clone().once_per(SingletonJob::MAX_INTERVAL);
         assert_runs(&periodic, conn);
         assert_runs(&job.clone().once_for("backfill"), conn);
-        assert!(matches!(run(&periodic, conn), Ok(JobOutcome::NotDue { .. })));
+        assert_matches!(run(&periodic, conn), Ok(JobOutcome::NotDue { .. }));
         assert!(job.status(conn).unwrap().is_some());
     });
     assert!(rows < 1000, "{rows} rows read for periods");

@@ -4,7 +4,7 @@
 //! the test, and `DROP DATABASE` would wait for its transaction.
 
 use std::{
-    fmt,
+    assert_matches, fmt,
     sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
@@ -71,9 +71,9 @@ async fn a_job_that_a_task_has_run_is_not_due_for_blocking_or_async_callers() {
     assert_eq!((inside.state, inside.runs, inside.connection_id.get()), (JobState::Running, 1, own));
     let blocking = job::SingletonJob::from(job.clone()).run(&mut database.connect(), |_| Ok::<_, JobError>(()));
     for second in [blocking.unwrap(), run(&job, &mut conn).await.unwrap()] {
-        assert!(matches!(second, JobOutcome::NotDue { next: Some(_) }), "{second:?}");
+        assert_matches!(second, JobOutcome::NotDue { next: Some(_) });
     }
-    assert!(matches!(last_run(&database, &job).state, JobState::Succeeded { .. }));
+    assert_matches!(last_run(&database, &job).state, JobState::Succeeded { .. });
     assert_eq!(run(&job.clone().once_for("a"), &mut conn).await.unwrap(), run(&job, &mut conn).await.unwrap());
     assert_free(job.name().as_str());
 }
@@ -160,7 +160,7 @@ async fn a_transaction_left_open_is_rolled_back_and_recorded() {
     let (database, job) = (database_with_ledger(), hourly("open"));
     let mut conn = connect_to(&database.tcp_url()).await;
     let outcome = job.run(&mut conn, async |conn| Ok::<_, JobError>(begin(conn).await?)).await;
-    assert!(matches!(outcome, Err(JobError::Lock(NamedLockError::TransactionLeftOpen { .. }))), "{outcome:?}");
+    assert_matches!(outcome, Err(JobError::Lock(NamedLockError::TransactionLeftOpen { .. })));
     assert!(recorded_error(&database, &job).contains("left a transaction open"));
     assert_eq!(run(&job, &mut conn).await.unwrap(), RAN);
 }
@@ -176,7 +176,7 @@ async fn a_run_whose_session_is_killed_is_lost_and_shows_as_abandoned() {
         Ok::<_, JobError>(())
     });
     let outcome = outcome.await;
-    assert!(matches!(outcome, Err(JobError::Lock(NamedLockError::Lost { .. }))), "{outcome:?}");
+    assert_matches!(outcome, Err(JobError::Lock(NamedLockError::Lost { .. })));
     assert_eq!(last_run(&database, &job).state, JobState::Abandoned);
 }
 
@@ -185,9 +185,9 @@ async fn without_the_ledger_only_a_job_that_needs_no_ledger_runs() {
     let (database, job) = (database(), hourly("no_ledger"));
     let mut conn = connect_to(&database.tcp_url()).await;
     let refused = run(&job, &mut conn).await;
-    assert!(matches!(refused, Err(JobError::NoLedger { .. })), "{refused:?}");
+    assert_matches!(refused, Err(JobError::NoLedger { .. }));
     let too_long = run(&job.clone().at_most_every(Duration::MAX), &mut conn).await;
-    assert!(matches!(too_long, Err(JobError::InvalidInterval { .. })), "{too_long:?}");
+    assert_matches!(too_long, Err(JobError::InvalidInterval { .. }));
     let plain = SingletonJob::new(job.name()).unwrap();
     assert_eq!(run(&plain, &mut conn).await.unwrap(), RAN);
     let lost = plain.run(&mut conn, async |conn| {
@@ -195,7 +195,7 @@ async fn without_the_ledger_only_a_job_that_needs_no_ledger_runs() {
         Ok::<_, JobError>(())
     });
     let lost = lost.await;
-    assert!(matches!(lost, Err(JobError::Lock(NamedLockError::Lost { .. }))), "{lost:?}");
+    assert_matches!(lost, Err(JobError::Lock(NamedLockError::Lost { .. })));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -213,7 +213,7 @@ async fn a_run_is_recorded_although_ledger_statements_are_interrupted_repeatedly
         assert_eq!(run(&job, &mut conn).await.unwrap(), RAN, "{statement} interrupted {times} times");
         assert_eq!(proxy.interrupted(), times, "{statement}");
         let last = last_run(&database, &job);
-        assert!(matches!(last.state, JobState::Succeeded { .. }), "{statement} interrupted {times} times: {last:?}");
+        assert_matches!(last.state, JobState::Succeeded { .. }, "{statement} interrupted {times} times: {last:?}");
         assert_eq!(
             (last.runs, last.connection_id.get()),
             (1, id(&mut conn).await),
@@ -270,10 +270,10 @@ async fn a_run_that_is_dropped_during_its_closure_is_abandoned_and_frees_its_loc
     assert_free_soon(job.name().as_str());
     assert_eq!(last_run(&database, &job).state, JobState::Abandoned);
     let refused = run(&job, &mut conn).await;
-    assert!(matches!(refused, Err(JobError::Lock(NamedLockError::Broken { .. }))), "{refused:?}");
+    assert_matches!(refused, Err(JobError::Lock(NamedLockError::Broken { .. })));
     let mut other = connect_to(&database.tcp_url()).await;
     let later = run(&job.clone().retry_abandoned_after(HOUR), &mut other).await.unwrap();
-    assert!(matches!(later, JobOutcome::NotDue { next: Some(_) }), "{later:?}");
+    assert_matches!(later, JobOutcome::NotDue { next: Some(_) });
     assert_eq!(run(&job, &mut other).await.unwrap(), RAN);
 }
 
@@ -300,7 +300,7 @@ async fn a_run_that_is_dropped_at_any_await_is_unrecorded_abandoned_or_successfu
             break;
         }
         let refused = run(&job, &mut conn).await;
-        assert!(matches!(refused, Err(JobError::Lock(NamedLockError::Broken { .. }))), "{refused:?}");
+        assert_matches!(refused, Err(JobError::Lock(NamedLockError::Broken { .. })));
         drop(conn);
         // The server may still execute a statement that was already sent, so wait until the session has ended.
         wait_until("the session to be gone", || !is_alive(own));
@@ -327,7 +327,7 @@ async fn a_run_whose_closure_cancels_a_query_is_lost_and_shows_as_abandoned() {
         Ok::<_, JobError>(())
     });
     let outcome = outcome.await;
-    assert!(matches!(outcome, Err(JobError::Lock(NamedLockError::Lost { .. }))), "{outcome:?}");
+    assert_matches!(outcome, Err(JobError::Lock(NamedLockError::Lost { .. })));
     assert_free_soon(job.name().as_str());
     assert_eq!(last_run(&database, &job).state, JobState::Abandoned);
 }
@@ -377,7 +377,7 @@ async fn async_read_ledger_returns_the_same_as_the_blocking_one() {
 
     let without = self::database();
     let error = read_ledger(&mut connect_to(&without.tcp_url()).await).await.unwrap_err();
-    assert!(matches!(error, LedgerError::NoTable { .. }), "{error:?}");
+    assert_matches!(error, LedgerError::NoTable { .. });
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -408,12 +408,12 @@ async fn keys_run_in_parallel_only_with_key_locks_and_can_be_removed() {
     let (mut conn, mut other) = (connect_to(&database.tcp_url()).await, connect_to(&database.tcp_url()).await);
     let key = |key: u32| job.clone().once_for(key);
     let first = key(1).lock_per_key().run(&mut conn, async |_| {
-        assert!(matches!(run(&key(1), &mut other).await, Ok(JobOutcome::Busy(Some(_)))));
+        assert_matches!(run(&key(1), &mut other).await, Ok(JobOutcome::Busy(Some(_))));
         run(&key(2).lock_per_key(), &mut other).await
     });
     assert_eq!(first.await.unwrap(), JobOutcome::Ran(RAN));
     let blocked = key(3).run(&mut conn, async |_| run(&key(4).wait_for_lock(Duration::ZERO), &mut other).await).await;
-    assert!(matches!(blocked, Err(JobError::OtherKeyRunning { .. })), "{blocked:?}");
+    assert_matches!(blocked, Err(JobError::OtherKeyRunning { .. }));
     assert_eq!(job.remove_keys_older_than(&mut conn, Duration::ZERO).await.unwrap(), 3);
 }
 
@@ -421,12 +421,12 @@ async fn keys_run_in_parallel_only_with_key_locks_and_can_be_removed() {
 async fn a_job_fails_on_an_outdated_ledger_and_runs_after_the_upgrade() {
     let (database, job) = (testkit::formats::database_of("915f84b"), hourly("outdated"));
     let mut conn = connect_to(&database.tcp_url()).await;
-    assert!(matches!(run(&job, &mut conn).await, Err(JobError::OutdatedLedger { .. })));
+    assert_matches!(run(&job, &mut conn).await, Err(JobError::OutdatedLedger { .. }));
     conn.batch_execute(crate::database::UPGRADE).await.unwrap();
     let timeout =
         async |conn: &mut _| Ok::<_, Error>(number(conn, "SELECT CAST(@@wait_timeout AS SIGNED) AS number").await);
     assert_eq!(job.clone().idle_limit(HOUR).run(&mut conn, timeout).await, Ok(JobOutcome::Ran(3600)));
-    assert!(matches!(run(&job, &mut conn).await, Ok(JobOutcome::NotDue { .. })));
+    assert_matches!(run(&job, &mut conn).await, Ok(JobOutcome::NotDue { .. }));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -446,7 +446,7 @@ async fn a_run_that_is_kept_alive_outlasts_wait_timeout_and_detects_a_killed_ses
         .await
     });
     let outcome = task.await.unwrap();
-    assert!(matches!(outcome, Err(JobError::Lock(NamedLockError::Lost { .. }))), "{outcome:?}");
+    assert_matches!(outcome, Err(JobError::Lock(NamedLockError::Lost { .. })));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -460,7 +460,7 @@ async fn run_within_can_be_spawned_and_frees_its_lock_if_it_is_dropped() {
     let (database, job) = (database_with_ledger(), hourly("within"));
     let mut shop = Shop(connect_to(&database.tcp_url()).await);
     let open = job.run_within(&mut shop, |shop| &mut shop.0, async |shop| Ok(begin(&mut shop.0).await?)).await;
-    assert!(matches!(open, Err(JobError::Lock(NamedLockError::TransactionLeftOpen { .. }))), "{open:?}");
+    assert_matches!(open, Err(JobError::Lock(NamedLockError::TransactionLeftOpen { .. })));
     let has_started = AtomicBool::new(false);
     let work = async |_: &mut Shop| {
         has_started.store(true, Ordering::Relaxed);

@@ -1,5 +1,7 @@
 //! Tests that a job which is not due skips acquiring its lock, but only if the ledger proves that it is not due.
 
+use std::assert_matches;
+
 use diesel::{connection::SimpleConnection, prelude::*};
 use diesel_named_lock::{
     NamedLockError,
@@ -28,7 +30,7 @@ fn while_another_session_holds_its_lock_a_job_fails_only_if_it_is_due() {
         set_clock(&mut conn, HOUR);
         assert_runs(&job, &mut conn);
         let not_due = run(&job, &mut conn).unwrap();
-        assert!(matches!(not_due, JobOutcome::NotDue { .. }), "{not_due:?}");
+        assert_matches!(not_due, JobOutcome::NotDue { .. });
         let elsewhere = hold_elsewhere(job.name().as_str());
         assert_eq!(run(&job, &mut conn).unwrap(), not_due);
         job.make_due(&mut conn).unwrap();
@@ -57,7 +59,7 @@ fn inside_a_section_over_its_lock_a_job_is_refused_only_if_it_is_due() {
     assert!(is_not_due(&run(&job, &mut conn).unwrap()));
     job.make_due(&mut conn).unwrap();
     let refused = run(&job, &mut conn);
-    assert!(matches!(refused, Err(JobError::Lock(NamedLockError::AlreadyHeld { .. }))), "{refused:?}");
+    assert_matches!(refused, Err(JobError::Lock(NamedLockError::AlreadyHeld { .. })));
 }
 
 #[test]
@@ -69,7 +71,7 @@ fn a_job_that_is_not_due_is_refused_inside_a_transaction_and_does_not_commit_it(
         conn.batch_execute("INSERT INTO written VALUES (1)")?;
         run(&job, conn)
     });
-    assert!(matches!(refused, Err(JobError::Lock(NamedLockError::OpenTransaction { .. }))), "{refused:?}");
+    assert_matches!(refused, Err(JobError::Lock(NamedLockError::OpenTransaction { .. })));
     assert_eq!(number(&mut conn, "SELECT COUNT(*) AS number FROM written"), Some(0));
 }
 
@@ -104,7 +106,7 @@ fn a_run_whose_end_is_written_but_not_committed_is_busy() {
                 job.name()
             ))?;
             let here = run(&job, &mut conn)?;
-            assert!(matches!(here, JobOutcome::Busy(Some(_))), "{isolation}: {here:?}");
+            assert_matches!(here, JobOutcome::Busy(Some(_)), "{isolation}");
             Ok::<_, JobError>(there.batch_execute("ROLLBACK")?)
         });
         assert_eq!(outcome.unwrap(), RAN, "{isolation}");

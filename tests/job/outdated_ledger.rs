@@ -1,5 +1,7 @@
 //! Tests jobs on a ledger that has not been upgraded.
 
+use std::assert_matches;
+
 use diesel::connection::SimpleConnection;
 use diesel_named_lock::job::{JobError, JobOutcome, SingletonJob, read_ledger};
 use testkit::{backend::DbConnection, common::*, formats::*};
@@ -15,7 +17,7 @@ fn recorded_job(database: &Database) -> SingletonJob {
 
 #[track_caller]
 fn assert_names_upgrade(error: JobError) {
-    assert!(matches!(error, JobError::OutdatedLedger { .. }), "{error:?}");
+    assert_matches!(error, JobError::OutdatedLedger { .. });
     assert!(error.to_string().contains("00000000000004-namedlock_upgrade_named_lock_ledger"), "{error}");
     assert!(!error.work_ran() && !error.is_transient());
 }

@@ -1,5 +1,7 @@
 //! Tests `per_database`, with which the same job runs independently in several databases of one server.
 
+use std::assert_matches;
+
 use diesel::connection::SimpleConnection;
 use diesel_named_lock::{
     LockName, NamedLockExt,
@@ -20,7 +22,7 @@ fn a_running_job_is_busy_only_in_its_own_database() {
         let (production, staging, job) = (database_with_ledger(), database_with_ledger(), job.per_database());
         let mut conn = production.connect();
         during_run(&job, &production, || {
-            assert!(matches!(run(&job, &mut conn), Ok(JobOutcome::Busy(Some(_)))), "{job:?}");
+            assert_matches!(run(&job, &mut conn), Ok(JobOutcome::Busy(Some(_))), "{job:?}");
             assert!(holder(job.lock_name_on(&mut conn).unwrap().as_str()).is_some());
             assert!(read_ledger(&mut conn).unwrap().iter().all(|entry| entry.status.state == JobState::Running));
             conn.batch_execute(&format!("USE {}", staging.name)).unwrap();
@@ -67,7 +69,7 @@ fn each_killed_run_counts_once_and_a_call_that_is_not_due_takes_three_round_trip
         // The connection's first section has cleared the statement cache.
         let _ = run(&job, &mut conn).unwrap();
         assert_eq!(
-            count_round_trips(&mut conn, |conn| assert!(matches!(run(&job, conn), Ok(JobOutcome::NotDue { .. })))),
+            count_round_trips(&mut conn, |conn| assert_matches!(run(&job, conn), Ok(JobOutcome::NotDue { .. }))),
             3
         );
     }
@@ -79,8 +81,8 @@ fn callers_with_and_without_per_database_see_each_others_running_jobs_as_busy() 
     for first in [0, 1] {
         for both in jobs().map(|job| [job.clone(), job.per_database()]) {
             let other = || run(&both[1 - first], &mut database.connect());
-            during_run(&both[first], &database, || assert!(matches!(other(), Ok(JobOutcome::Busy(_))), "{both:?}"));
-            assert!(matches!(other(), Ok(JobOutcome::NotDue { .. })));
+            during_run(&both[first], &database, || assert_matches!(other(), Ok(JobOutcome::Busy(_)), "{both:?}"));
+            assert_matches!(other(), Ok(JobOutcome::NotDue { .. }));
         }
     }
 }

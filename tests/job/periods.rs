@@ -1,7 +1,7 @@
 //! Tests `once_per`, which allows one successful run in each fixed period.
 
 use std::{
-    thread,
+    assert_matches, thread,
     time::{Duration, UNIX_EPOCH},
 };
 
@@ -221,10 +221,7 @@ fn a_call_may_be_early_by_a_tenth_of_the_period_but_by_no_more_than_ten_seconds(
         assert_eq!(get_lock(&mut conn, job.name().as_str(), 0), Some(1));
         set_clock(&mut conn, period - tolerance);
         let refused = run(&job, &mut conn);
-        assert!(
-            matches!(refused, Err(JobError::Lock(diesel_named_lock::NamedLockError::AlreadyHeld { .. }))),
-            "{refused:?}"
-        );
+        assert_matches!(refused, Err(JobError::Lock(diesel_named_lock::NamedLockError::AlreadyHeld { .. })));
     }
 }
 
@@ -249,7 +246,7 @@ fn a_run_that_ends_in_the_next_period_does_not_count_for_it() {
     let (mut conn, job) = (database.connect(), nightly());
     set_clock(&mut conn, HOUR);
     let long = job.run(&mut conn, |conn| Ok::<_, JobError>(set_clock(conn, 3 * HOUR)));
-    assert!(matches!(long, Ok(JobOutcome::Ran(_))));
+    assert_matches!(long, Ok(JobOutcome::Ran(_)));
     assert_eq!(assert_runs(&job, &mut conn).period.unwrap().start, time(2 * HOUR));
 }
 

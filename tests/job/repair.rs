@@ -1,5 +1,7 @@
 //! Follows the advice for a run that was not recorded, a dropped ledger and a missing grant.
 
+use std::assert_matches;
+
 use diesel::connection::SimpleConnection;
 use diesel_named_lock::job::{JobError, JobOutcome, SingletonJob, read_ledger};
 use testkit::{
@@ -14,7 +16,7 @@ fn run_unrecorded(job: &SingletonJob, database: &Database) -> String {
     let mut conn = database.connect();
     set_clock(&mut conn, HOUR);
     let error = job.run(&mut conn, |conn| Ok(conn.batch_execute("SET SESSION TRANSACTION READ ONLY")?)).unwrap_err();
-    assert!(matches!(error, JobError::NotRecorded { .. }), "{error:?}");
+    assert_matches!(error, JobError::NotRecorded { .. });
     assert_short(&error.to_string());
     error.to_string()
 }
@@ -90,7 +92,7 @@ fn an_empty_run_does_not_wait_for_the_lock_and_leaves_the_next_period_due() {
     let (mut conn, mut other_host) = (database.connect(), database.connect());
     assert_eq!(get_lock(&mut other_host, job.name().as_str(), 60), Some(1));
     set_clock(&mut conn, DAY - MINUTE);
-    assert!(matches!(run(&plain, &mut conn), Err(JobError::OtherWorkRunning { .. })));
+    assert_matches!(run(&plain, &mut conn), Err(JobError::OtherWorkRunning { .. }));
     release_lock(&mut other_host, job.name().as_str());
     set_clock(&mut conn, DAY);
     assert_eq!(assert_runs(&job, &mut conn).period, Some(time(DAY)..time(2 * DAY)));

@@ -1,5 +1,7 @@
 //! Tests `retry_backoff`, `max_attempts` and the count of failures.
 
+use std::assert_matches;
+
 use diesel::result::Error::NotFound;
 use diesel_named_lock::job::{JobOutcome, SingletonJob, read_ledger, server_time};
 use testkit::failing::*;
@@ -19,7 +21,7 @@ fn attempts(job: &SingletonJob, minutes: u32) -> Vec<(u32, u64)> {
                 attempts.push((minute, run.attempt));
                 Err::<(), _>(NotFound)
             });
-            assert!(matches!(outcome, Err(NotFound) | Ok(JobOutcome::NotDue { .. })), "{outcome:?}");
+            assert_matches!(outcome, Err(NotFound) | Ok(JobOutcome::NotDue { .. }));
         }
     }
     attempts

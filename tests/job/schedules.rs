@@ -1,5 +1,7 @@
 //! Tests two schedules under one name, and a change of the schedule.
 
+use std::assert_matches;
+
 use diesel_named_lock::job::{JobOutcome, SingletonJob};
 
 use crate::database::*;
@@ -43,6 +45,6 @@ fn a_shorter_period_a_new_offset_and_a_backfill_are_not_errors() {
     assert_runs(&job.clone().once_per(DAY), &mut conn);
     let job = || job.clone();
     for changed in [job().once_per(HOUR), job().once_per(DAY).offset(HOUR), job().once_for(1).at_most_every(7 * DAY)] {
-        assert!(matches!(run(&changed, &mut conn), Ok(JobOutcome::NotDue { .. })), "{changed:?}");
+        assert_matches!(run(&changed, &mut conn), Ok(JobOutcome::NotDue { .. }), "{changed:?}");
     }
 }

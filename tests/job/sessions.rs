@@ -1,5 +1,7 @@
 //! Tests jobs in sessions with unusual settings or an open transaction.
 
+use std::assert_matches;
+
 use diesel::{Connection, connection::SimpleConnection};
 use diesel_named_lock::job::{JobError, JobOutcome, JobState, SingletonJob};
 
@@ -61,7 +63,7 @@ fn session_settings_do_not_change_how_a_job_runs_or_is_recorded() {
         for conn in [&mut configured, &mut usual] {
             assert_eq!(run(&job, conn).unwrap(), NEVER_AGAIN, "{setting}");
             let other_key = run(&job.clone().once_for("b"), conn).unwrap();
-            assert!(matches!(other_key, JobOutcome::NotDue { next: Some(_) }), "{setting}: {other_key:?}");
+            assert_matches!(other_key, JobOutcome::NotDue { next: Some(_) }, "{setting}");
         }
     }
 }
@@ -75,7 +77,7 @@ fn a_failure_is_recorded_even_if_the_sessions_character_set_cannot_encode_its_te
     let failed = job.run(&mut conn, |_| Err::<(), Box<dyn std::error::Error>>("店".repeat(1000).into()));
     assert!(failed.is_err());
     let second = job.run(&mut conn, |_| Ok::<_, JobError>(())).unwrap();
-    assert!(matches!(second, JobOutcome::NotDue { .. }), "{second:?}");
+    assert_matches!(second, JobOutcome::NotDue { .. });
 }
 
 #[test]
@@ -91,7 +93,7 @@ fn another_sessions_run_is_seen_despite_the_older_snapshot_of_a_raw_transaction(
         assert_eq!(number(&mut conn, "SELECT COUNT(*) AS number FROM named_lock_ledger WHERE runs = 0"), Some(0));
         assert_eq!(run(&job, &mut database.connect()).unwrap(), RAN);
         let second = run(&job, &mut conn).unwrap();
-        assert!(matches!(second, JobOutcome::NotDue { .. }), "{begin}: {second:?}");
+        assert_matches!(second, JobOutcome::NotDue { .. }, "{begin}");
     }
 }
 

@@ -3,7 +3,7 @@
 //! get a different sequence of events.
 
 use std::{
-    env, thread,
+    assert_matches, env, thread,
     time::{Duration, Instant},
 };
 
@@ -79,7 +79,7 @@ impl Host {
             (Some(End::Killed), Err(_)) => *self = Self::connect(database, matches!(self, Self::Blocking(_)).into()),
             (Some(End::Success), Ok(JobOutcome::Ran(()))) | (Some(End::Failure), Err(NotFound)) => {}
             (None, Ok(JobOutcome::Busy(_) | JobOutcome::NotDue { .. })) => {}
-            (None, Err(error)) => assert!(matches!(error.into(), JobError::GivenUp { .. })),
+            (None, Err(error)) => assert_matches!(error.into(), JobError::GivenUp { .. }),
             unexpected => panic!("{unexpected:?}"),
         }
         ran

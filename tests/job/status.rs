@@ -1,5 +1,7 @@
 //! Tests `SingletonJob::status`, which reads a job's state without running it.
 
+use std::assert_matches;
+
 use diesel::{
     Connection,
     connection::{InstrumentationEvent, SimpleConnection},
@@ -55,7 +57,7 @@ fn a_run_that_succeeds_after_one_that_failed_has_no_error() {
     let inside = job.run(&mut conn, |conn| Ok::<_, JobError>((database.status(&job).state, number(conn, errors))));
     assert_eq!(inside.unwrap(), JobOutcome::Ran((JobState::Running, Some(0))));
     let status = database.status(&job);
-    assert!(matches!(status.state, JobState::Succeeded { .. }), "{status:?}");
+    assert_matches!(status.state, JobState::Succeeded { .. }, "{status:?}");
     assert_eq!(status.runs, 2);
 }
 
@@ -66,10 +68,10 @@ fn the_status_without_a_key_shows_the_last_run_for_any_key() {
     assert_eq!(run(&job.clone().once_for("a"), &mut conn).unwrap(), RAN);
     run_and_fail(&job.clone().once_for("b"), &mut conn);
     let any = database.status(&job);
-    assert!(matches!(any.state, JobState::Failed { .. }), "{any:?}");
+    assert_matches!(any.state, JobState::Failed { .. }, "{any:?}");
     assert_eq!(any.runs, 2);
     let a = database.status(&job.once_for("a"));
-    assert!(matches!(a.state, JobState::Succeeded { .. }), "{a:?}");
+    assert_matches!(a.state, JobState::Succeeded { .. }, "{a:?}");
     assert_eq!(a.runs, 1);
 }
 
@@ -111,5 +113,5 @@ fn a_run_that_ends_while_its_status_is_read_is_not_reported_as_abandoned() {
         }
     });
     let status = job.status(&mut conn).unwrap().unwrap();
-    assert!(matches!(status.state, JobState::Succeeded { .. }), "{status:?}");
+    assert_matches!(status.state, JobState::Succeeded { .. }, "{status:?}");
 }

@@ -1,6 +1,7 @@
 //! Tests jobs in sessions without autocommit, and what happens to writes that raw SQL leaves uncommitted.
 
 use std::{
+    assert_matches,
     panic::{AssertUnwindSafe, catch_unwind},
     thread,
     time::Duration,
@@ -83,7 +84,7 @@ fn uncommitted_writes_of_a_successful_closure_are_committed_with_the_end_of_the_
         });
         drop(conn);
         assert_eq!(outcome.unwrap(), RAN, "{before}");
-        assert!(matches!(database.status(&job).state, JobState::Succeeded { .. }), "{before}");
+        assert_matches!(database.status(&job).state, JobState::Succeeded { .. }, "{before}");
         assert_eq!(committed_rows(&database), Some(runs), "{before}");
     }
 }
@@ -146,7 +147,7 @@ fn uncommitted_writes_of_a_failed_closure_are_rolled_back_and_the_failure_is_rec
         assert!(panicked.is_err(), "{before}");
         drop(conn);
         for job in [failing, panicking] {
-            assert!(matches!(database.status(&job).state, JobState::Failed { .. }), "{before}: {job:?}");
+            assert_matches!(database.status(&job).state, JobState::Failed { .. }, "{before}: {job:?}");
         }
         assert_eq!(committed_rows(&database), Some(0), "{before}");
     }
@@ -206,12 +207,12 @@ fn calls_that_write_nothing_leave_no_transaction_open_without_autocommit() {
     during_run(&job, &database, || {
         let (mut conn, mut reader) =
             (connect_without_autocommit(&database), database.connect_with_grants(&["SELECT ON named_lock_ledger"]));
-        assert!(matches!(run(&job, &mut conn), Ok(JobOutcome::Busy(_))));
+        assert_matches!(run(&job, &mut conn), Ok(JobOutcome::Busy(_)));
         assert_none_is_open("a busy run");
         assert_eq!(job.remove_keys_older_than(&mut conn, DAY).unwrap(), 0);
         assert_none_is_open("the removal of no key");
         reader.batch_execute("SET autocommit = 0").unwrap();
-        assert!(matches!(job.make_due(&mut reader), Err(JobError::Ledger { .. })));
+        assert_matches!(job.make_due(&mut reader), Err(JobError::Ledger { .. }));
         assert_none_is_open("a refused `make_due`");
     });
 }
@@ -231,7 +232,7 @@ fn a_commit_before_the_job_that_fails_is_an_error_even_if_the_job_is_not_due() {
     conn.batch_execute("BEGIN").and_then(|()| conn.batch_execute("INSERT INTO written VALUES (1)")).unwrap();
     backup.batch_execute("FLUSH TABLES WITH READ LOCK").unwrap();
     let outcome = run(&job, &mut conn);
-    assert!(matches!(outcome, Err(JobError::Ledger { .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(JobError::Ledger { .. }));
 }
 
 #[test]
@@ -300,7 +301,7 @@ fn after_a_commit_is_killed_during_a_backup_the_outcome_matches_the_stored_rows(
     match outcome {
         Ok(outcome) => {
             assert_eq!((outcome, rows), (RAN, Some(1)));
-            assert!(matches!(state, JobState::Succeeded { .. }), "{state:?}");
+            assert_matches!(state, JobState::Succeeded { .. });
         }
         Err(JobError::NotRecorded { .. }) => assert_eq!((state, rows), (JobState::Abandoned, Some(0))),
         Err(other) => panic!("{other:?}"),
@@ -349,7 +350,7 @@ fn assert_deadlock_returns_not_recorded<C: NamedLockConnection<Db>>(database: &D
             Ok::<_, JobError>(())
         })
     });
-    assert!(matches!(outcome, Err(JobError::NotRecorded { .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(JobError::NotRecorded { .. }));
     let fours = "SELECT COUNT(*) AS number FROM written WHERE id = 4";
     assert_eq!(number(&mut database.connect(), fours), Some(1));
 }
@@ -376,7 +377,7 @@ fn a_closure_that_leaves_its_session_unable_to_write_the_ledger_gets_not_recorde
         }
         let outcome = job.run(&mut conn, |conn| Ok::<_, JobError>(conn.batch_execute(left)?));
         drop(conn);
-        assert!(matches!(outcome, Err(JobError::NotRecorded { .. })), "{left}: {outcome:?}");
+        assert_matches!(outcome, Err(JobError::NotRecorded { .. }), "{left}");
         assert_free_soon(job.name().as_str());
         assert_eq!(database.status(&job).state, JobState::Abandoned, "{left}");
     }

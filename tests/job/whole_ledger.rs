@@ -1,5 +1,7 @@
 //! Tests `read_ledger`, which returns the last run of every job and key.
 
+use std::assert_matches;
+
 use diesel::connection::SimpleConnection;
 use diesel_named_lock::job::{JobError, JobOutcome, JobState, LedgerEntry, LedgerError, SingletonJob, read_ledger};
 use testkit::{backend::DbConnection, interrupting::InterruptingProxy};
@@ -84,6 +86,6 @@ fn read_ledger_includes_hand_written_rows_with_invalid_names() {
 fn without_the_table_read_ledger_returns_a_no_table_error() {
     let database = database();
     let error = read_ledger(&mut database.connect()).unwrap_err();
-    assert!(matches!(error, LedgerError::NoTable { .. }), "{error:?}");
+    assert_matches!(error, LedgerError::NoTable { .. });
     assert!(error.to_string().contains("no table `named_lock_ledger`"), "{error}");
 }

@@ -1,6 +1,9 @@
 //! Tests `run_within`, whose closure receives a value that contains the connection.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::{
+    assert_matches,
+    panic::{AssertUnwindSafe, catch_unwind},
+};
 
 use diesel_named_lock::{
     NamedLockError,
@@ -33,7 +36,7 @@ fn the_closure_gets_the_value_whose_connection_holds_the_lock() {
     for (job, again) in [(job("plain"), RAN), (job("key").once_for(1).lock_per_key(), NEVER_AGAIN)] {
         let outcome = within(&job, &mut shop(&database), |own| {
             assert_eq!(holder(job.lock_name().as_str()), Some(id(&mut own.conn)));
-            assert!(matches!(within(&job, &mut shop(&database), |_| {}), Ok(JobOutcome::Busy(Some(_)))));
+            assert_matches!(within(&job, &mut shop(&database), |_| {}), Ok(JobOutcome::Busy(Some(_))));
         });
         assert_eq!([outcome.unwrap(), within(&job, &mut shop(&database), |_| {}).unwrap()], [RAN, again]);
     }
@@ -44,11 +47,11 @@ fn a_panic_an_open_transaction_or_a_swapped_connection_fails_the_run_and_frees_t
     let (database, job) = (database_with_ledger(), job("within").once_for(1));
     let mut shop = shop(&database);
     catch_unwind(AssertUnwindSafe(|| within(&job, &mut shop, |_| panic_on_purpose()))).unwrap_err();
-    assert!(matches!(database.status(&job).state, JobState::Failed { error, .. } if error == "panicked: on purpose"));
+    assert_matches!(database.status(&job).state, JobState::Failed { error, .. } if error == "panicked: on purpose");
     let open = within(&job, &mut shop, |shop| begin(&mut shop.conn).unwrap());
-    assert!(matches!(open, Err(JobError::Lock(NamedLockError::TransactionLeftOpen { .. }))), "{open:?}");
+    assert_matches!(open, Err(JobError::Lock(NamedLockError::TransactionLeftOpen { .. })));
     let swapped = within(&job, &mut shop, |shop| std::mem::swap(&mut shop.conn, &mut shop.spare));
-    assert!(matches!(swapped, Err(JobError::Lock(NamedLockError::ConnectionSwapped { .. }))), "{swapped:?}");
+    assert_matches!(swapped, Err(JobError::Lock(NamedLockError::ConnectionSwapped { .. })));
     assert_free_soon(job.name().as_str());
     assert_eq!(database.health(&job), (None, 3));
 }

@@ -1,7 +1,7 @@
 //! Tests jobs without an interval, period or key. Such a job needs no ledger table, and is skipped only while it runs
 //! elsewhere.
 
-use std::time::Instant;
+use std::{assert_matches, time::Instant};
 
 use diesel_named_lock::{
     NamedLock, NamedLockError,
@@ -44,12 +44,12 @@ fn a_lost_lock_is_an_error() {
         release_lock(conn, job.name().as_str());
         Ok::<_, JobError>(())
     });
-    assert!(matches!(outcome, Err(JobError::Lock(NamedLockError::Lost { .. }))), "{outcome:?}");
+    assert_matches!(outcome, Err(JobError::Lock(NamedLockError::Lost { .. })));
 }
 
 #[test]
 fn a_nested_run_of_the_same_job_is_refused() {
     let (mut conn, job) = (connect(), job("plain_nested"));
     let outcome = job.run(&mut conn, |conn| run(&job, conn));
-    assert!(matches!(outcome, Err(JobError::Lock(NamedLockError::AlreadyHeld { .. }))), "{outcome:?}");
+    assert_matches!(outcome, Err(JobError::Lock(NamedLockError::AlreadyHeld { .. })));
 }

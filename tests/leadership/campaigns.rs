@@ -1,6 +1,7 @@
 //! Tests how a candidate becomes the leader, and how a leader resigns or steps down.
 
 use std::{
+    assert_matches,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::{
         Arc,
@@ -114,7 +115,7 @@ fn a_campaign_retries_failed_connection_attempts_until_its_timeout() {
         DbConnection::establish(&test_server::with_scheme("nobody@127.0.0.1:1/nowhere"))
     });
     let refused = nowhere.campaign(Duration::from_millis(100)).unwrap_err();
-    assert!(matches!(refused, CampaignError::NoConnection(_)), "{refused:?}");
+    assert_matches!(refused, CampaignError::NoConnection(_));
 }
 
 #[test]
@@ -189,14 +190,14 @@ fn a_campaign_with_invalid_options_or_an_open_transaction_fails_at_once() {
     let (name, start) = (unique_name("in_vain"), Instant::now());
     let never_connects = candidate_with_connector(&name, || unreachable!("the limit is refused before any I/O"));
     let refused = never_connects.idle_limit(Duration::ZERO).campaign(AMPLE_TIME).unwrap_err();
-    assert!(matches!(refused, CampaignError::Lock(NamedLockError::InvalidIdleLimit(_))), "{refused:?}");
+    assert_matches!(refused, CampaignError::Lock(NamedLockError::InvalidIdleLimit(_)));
     let in_transaction = candidate_with_connector(&name, || {
         let mut conn = DbConnection::establish(server().url())?;
         begin(&mut conn).unwrap();
         Ok(conn)
     });
     let refused = in_transaction.campaign(AMPLE_TIME).unwrap_err();
-    assert!(matches!(refused, CampaignError::Lock(NamedLockError::OpenTransaction { .. })), "{refused:?}");
+    assert_matches!(refused, CampaignError::Lock(NamedLockError::OpenTransaction { .. }));
     assert!(LeaderElection::new("", || DbConnection::establish("")).is_err());
     assert_soon_after(start);
     assert_free(&name);

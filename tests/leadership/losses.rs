@@ -1,6 +1,7 @@
 //! Tests how a leader finds out that it has lost its lock.
 
 use std::{
+    assert_matches,
     sync::mpsc,
     thread,
     time::{Duration, Instant},
@@ -22,7 +23,7 @@ fn a_leader_whose_session_is_killed_steps_down_and_another_leads() {
     assert!(leader.stepped_down(AMPLE_TIME) && !leader.is_leader());
     assert!(next.is_leader());
     let lost = leader.resign();
-    assert!(matches!(lost, Err(NamedLockError::Lost { .. })), "{lost:?}");
+    assert_matches!(lost, Err(NamedLockError::Lost { .. }));
     assert!(next.is_leader(), "the lock of the next one was not touched");
     next.resign().unwrap();
     assert_free(&name);
@@ -79,7 +80,7 @@ fn a_leader_in_a_network_partition_steps_down_before_another_leads() {
         assert!(leader.silent_for() >= SHORT_LIMIT);
         let start = Instant::now();
         let lost = leader.resign();
-        assert!(matches!(lost, Err(NamedLockError::Lost { .. })), "{lost:?}");
+        assert_matches!(lost, Err(NamedLockError::Lost { .. }));
         assert_soon_after(start);
         network.close();
     }
@@ -93,7 +94,7 @@ fn resigning_in_a_network_partition_returns_lost_instead_of_hanging() {
     let (resigned, outcome) = mpsc::channel();
     thread::spawn(move || resigned.send(leader.resign()));
     let lost = outcome.recv_timeout(AMPLE_TIME).expect("it ends when the lock counts as lost");
-    assert!(matches!(lost, Err(NamedLockError::Lost { .. })), "{lost:?}");
+    assert_matches!(lost, Err(NamedLockError::Lost { .. }));
     assert_free_soon(&name);
 }
 

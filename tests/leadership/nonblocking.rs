@@ -1,6 +1,7 @@
 //! Tests leader election on async connections.
 
 use std::{
+    assert_matches,
     sync::{
         Mutex,
         atomic::{AtomicU32, Ordering},
@@ -92,7 +93,7 @@ async fn a_leader_whose_session_is_killed_steps_down_and_its_resignation_is_an_e
     timeout(AMPLE_TIME, leadership.stepped_down()).await.expect("it steps down by itself");
     assert!(!leadership.is_leader());
     let error = leadership.resign().await.unwrap_err();
-    assert!(matches!(error, NamedLockError::Lost { .. }), "{error:?}");
+    assert_matches!(error, NamedLockError::Lost { .. });
 }
 
 #[tokio::test]
@@ -116,7 +117,7 @@ async fn an_invalid_idle_limit_is_refused_before_any_io() {
     let connect = || async { unreachable!("it is refused before") as ConnectionResult<AsyncDbConnection> };
     let election = LeaderElection::new(unique_name("limit"), connect).unwrap().idle_limit(Duration::ZERO);
     let refused = election.campaign(Duration::MAX).await.map(drop).unwrap_err();
-    assert!(matches!(refused, CampaignError::Lock(NamedLockError::InvalidIdleLimit(_))), "{refused:?}");
+    assert_matches!(refused, CampaignError::Lock(NamedLockError::InvalidIdleLimit(_)));
 }
 
 #[tokio::test]

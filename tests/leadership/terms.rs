@@ -1,6 +1,6 @@
 //! Tests a leader's term, which is a fencing token.
 
-use std::sync::mpsc;
+use std::{assert_matches, sync::mpsc};
 
 use diesel::{Connection, connection::SimpleConnection};
 use diesel_named_lock::fence::{self, FenceError};
@@ -26,7 +26,7 @@ fn terms_increase_and_a_deposed_leaders_term_is_stale() {
     assert!(next.term().unwrap() > first);
     // The old term is refused whether or not the old leader has noticed that it was deposed.
     let refused = check(first);
-    assert!(matches!(refused, Err(FenceError::Stale { .. })), "{refused:?}");
+    assert_matches!(refused, Err(FenceError::Stale { .. }));
     check(next.term().unwrap()).expect("it leads");
 }
 

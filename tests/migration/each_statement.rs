@@ -1,7 +1,7 @@
 //! Makes each statement of a locked migration fail in turn. Tests that a reported success is committed, that the
 //! session is either restored or killed, and that no failure makes a migration repeat.
 
-use std::fs;
+use std::{assert_matches, fs};
 
 use diesel::{Connection, connection::SimpleConnection};
 use diesel_migrations::MigrationHarness;
@@ -55,7 +55,7 @@ fn assert_a_success_is_committed(
         drop(conn);
         // Whatever has failed, the next start must not repeat a step.
         let restart = database.connect().run_pending_migrations_locked(source(&folder), AMPLE_TIME);
-        assert!(matches!(restart, Ok(_) | Err(MigrationError::Unfinished { .. })), "{restart:?}");
+        assert_matches!(restart, Ok(_) | Err(MigrationError::Unfinished { .. }));
         if restart.is_ok() {
             let balance = number(&mut observer, "SELECT ups - downs AS number FROM steps");
             assert_eq!(balance, Some(i64::from(downs == 0)), "{result:?}");
@@ -104,6 +104,6 @@ fn a_commit_that_fails_at_every_attempt_fails_the_migration() {
     let mut conn = DbConnection::establish(proxy.url()).unwrap();
     conn.set_instrumentation(before_statement(1, "INSERT INTO `__diesel", move || proxy.interrupt(u32::MAX, "COMMIT")));
     let result = conn.run_pending_migrations_locked(source(&folder), AMPLE_TIME);
-    assert!(matches!(result, Err(MigrationError::Failed { .. })), "{result:?}");
+    assert_matches!(result, Err(MigrationError::Failed { .. }));
     assert!(!applied(&database).contains(&"1".into()));
 }

@@ -1,6 +1,6 @@
 //! Tests the errors that are returned when migrations fail or can't start.
 
-use std::thread;
+use std::{assert_matches, thread};
 
 use diesel::{connection::SimpleConnection, prelude::*};
 use diesel_named_lock::{
@@ -28,7 +28,7 @@ fn a_failed_migration_is_reported_with_its_version_and_the_completed_versions() 
     assert_eq!((step, version.to_string().as_str(), name.as_str()), (Step::Run, "2", "2_two"));
     assert_eq!(version_strings(done), ["1"]);
     assert_free(&lock_name(&database));
-    assert!(matches!(&applied(&database)[..], [mark, one] if mark.starts_with("zz-unfinished-up-") && one == "1"));
+    assert_matches!(&applied(&database)[..], [mark, one] if mark.starts_with("zz-unfinished-up-") && one == "1");
     assert!(database.has_table("half") && !database.has_table("three"));
 }
 
@@ -98,7 +98,7 @@ fn a_connection_without_a_database_is_refused() {
     let (mut conn, gone) = (connect(), unique_name("gone"));
     conn.batch_execute(&format!("CREATE DATABASE {gone}; USE {gone}; DROP DATABASE {gone}")).unwrap();
     let error = conn.run_pending_migrations_locked(source(&three_tables()), AMPLE_TIME).unwrap_err();
-    assert!(matches!(error, MigrationError::NoDatabase), "{error:?}");
+    assert_matches!(error, MigrationError::NoDatabase);
     conn.batch_execute("DO 0").unwrap();
 }
 
@@ -108,7 +108,7 @@ fn an_open_transaction_is_refused_and_nothing_is_run() {
     let mut conn = database.connect();
     conn.transaction(|conn| {
         let error = conn.run_pending_migrations_locked(source(&three_tables()), AMPLE_TIME).unwrap_err();
-        assert!(matches!(error, MigrationError::Lock(NamedLockError::OpenTransaction { .. })), "{error:?}");
+        assert_matches!(error, MigrationError::Lock(NamedLockError::OpenTransaction { .. }));
         QueryResult::Ok(())
     })
     .unwrap();
@@ -123,7 +123,7 @@ fn a_broken_connection_is_reported_and_nothing_is_run() {
     kill(own);
     wait_until("the session to end", || !is_alive(own));
     let error = conn.run_pending_migrations_locked(source(&three_tables()), AMPLE_TIME).unwrap_err();
-    assert!(matches!(error, MigrationError::Unplanned { .. }), "{error:?}");
+    assert_matches!(error, MigrationError::Unplanned { .. });
     assert!(!database.has_table("one"));
 }
 
@@ -152,6 +152,6 @@ fn after_a_query_of_the_harness_was_killed_the_same_connection_can_try_again() {
     other.batch_execute("ROLLBACK").unwrap();
     wait_until("both tries", || tries.is_finished());
     let (first, second) = tries.join().unwrap();
-    assert!(matches!(first, Err(MigrationError::Unplanned { .. })), "{first:?}");
+    assert_matches!(first, Err(MigrationError::Unplanned { .. }));
     assert_eq!(version_strings(second.unwrap()), ["4"]);
 }

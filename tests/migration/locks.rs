@@ -1,6 +1,6 @@
 //! Tests which lock migrations acquire, and how to use a custom lock or a wrapped harness.
 
-use std::{thread, time::Duration};
+use std::{assert_matches, thread, time::Duration};
 
 use diesel::{RunQueryDsl, connection::SimpleConnection, dsl::sql, sql_types::Text};
 use diesel_migrations::{HarnessWithOutput, MigrationHarness};
@@ -19,7 +19,7 @@ use crate::{fixture::*, prices::guides_sql};
 
 #[track_caller]
 fn assert_busy<T: std::fmt::Debug>(outcome: Result<T, MigrationError>) {
-    assert!(matches!(outcome, Err(MigrationError::Lock(NamedLockError::Timeout { .. }))), "{outcome:?}");
+    assert_matches!(outcome, Err(MigrationError::Lock(NamedLockError::Timeout { .. })));
 }
 
 #[test]
@@ -158,7 +158,7 @@ fn only_a_process_that_has_to_wait_logs_a_line_at_info() {
     });
     other_process.join().unwrap();
     entries.retain(|entry| entry.level <= Level::Info);
-    assert!(matches!(&entries[..], [wait] if wait.level == Level::Info && wait.text.contains(&name)), "{entries:?}");
+    assert_matches!(&entries[..], [wait] if wait.level == Level::Info && wait.text.contains(&name), "{entries:?}");
 }
 
 #[test]
@@ -167,7 +167,7 @@ fn on_another_server_that_is_read_only_only_a_lock_that_allows_it_migrates() {
     let mut conn = connect_to(&server);
     conn.batch_execute("SET GLOBAL read_only = 1").unwrap();
     let refused = conn.run_pending_migrations_locked(source(&folder), AMPLE_TIME);
-    assert!(matches!(refused, Err(MigrationError::Lock(NamedLockError::ReadOnly { .. }))), "{refused:?}");
+    assert_matches!(refused, Err(MigrationError::Lock(NamedLockError::ReadOnly { .. })));
     let lock = migration::database_lock(&mut conn).unwrap().allow_read_only();
     assert_eq!(lock.run(&mut conn, |conn| migration::run_pending(conn, source(&folder))).unwrap().len(), 3);
     assert_eq!(conn.run_pending_migrations_locked(source(&folder), AMPLE_TIME).unwrap(), []);

@@ -1,7 +1,7 @@
 //! Tests that a migration which may have partly taken effect keeps its mark, and what that mark prevents.
 
 use std::{
-    fs,
+    assert_matches, fs,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::mpsc,
     time::Duration,
@@ -193,7 +193,7 @@ fn on_another_server_that_enforces_gtid_consistency_a_change_to_a_myisam_table_s
             conn.run_pending_migrations_locked(source(&folder), AMPLE_TIME)
         };
         let failed = run("NONSENSE");
-        assert!(matches!(failed, Err(MigrationError::Failed { statement: Some(2), .. })), "{failed:?}");
+        assert_matches!(failed, Err(MigrationError::Failed { statement: Some(2), .. }));
         refusal(run("DO 0"));
         let rows = format!("SELECT COUNT(*) AS number FROM {format}_old.log");
         assert_eq!(number(&mut DbConnection::establish(server.url()).unwrap(), &rows), Some(2));

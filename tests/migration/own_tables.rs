@@ -114,9 +114,12 @@ fn on_galera_a_migration_of_the_crate_is_retried_after_a_refused_commit() {
 }
 
 mod galera {
-    use std::sync::{
-        Barrier,
-        atomic::{AtomicU32, Ordering::SeqCst},
+    use std::{
+        assert_matches,
+        sync::{
+            Barrier,
+            atomic::{AtomicU32, Ordering::SeqCst},
+        },
     };
 
     use diesel_named_lock::migration::MigrationError;
@@ -140,7 +143,7 @@ mod galera {
         assert_eq!(aborted_once().run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap().len(), 4);
         let failed =
             aborted_once().run_pending_migrations_locked(source(&migrations(&[("1_one", "DO 0", "")])), AMPLE_TIME);
-        assert!(matches!(failed, Err(MigrationError::Failed { .. })), "{failed:?}");
+        assert_matches!(failed, Err(MigrationError::Failed { .. }));
     }
 
     #[test]

@@ -1,6 +1,8 @@
 //! Tests that the crate sends its statements in an order that works behind ProxySQL. Neither Debian 12 nor conda-forge
 //! has ProxySQL, so these tests record the statements with our own proxy.
 
+use std::assert_matches;
+
 use diesel::{connection::SimpleConnection, prelude::*, r2d2::Pool};
 use diesel_migrations::MigrationHarness;
 use diesel_named_lock::{
@@ -31,7 +33,7 @@ fn assert_no_set_before_first_batch(work: impl FnOnce(&str)) {
         Sent::Text(_) => true,
         Sent::Prepared(sql) => sql.starts_with("SET "),
     });
-    assert!(matches!(first, Some(Sent::Text(_))), "{first:?}");
+    assert_matches!(first, Some(Sent::Text(_)));
 }
 
 #[test]
@@ -91,5 +93,5 @@ fn no_query_of_diesels_table_is_prepared_before_the_table_exists() {
     DbConnection::establish(proxy.url()).unwrap().run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap();
     let on_table = proxy.sent().into_iter().filter(|sent| sent.contains("__diesel_schema_migrations"));
     let early: Vec<_> = on_table.take_while(|sent| !sent.contains("CREATE TABLE")).collect();
-    assert!(matches!(early[..], [Sent::Text(_)]), "{early:?}");
+    assert_matches!(early[..], [Sent::Text(_)]);
 }

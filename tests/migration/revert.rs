@@ -1,6 +1,6 @@
 //! Tests reverting and redoing migrations.
 
-use std::thread;
+use std::{assert_matches, thread};
 
 use diesel::connection::SimpleConnection;
 use diesel_migrations::MigrationHarness;
@@ -91,7 +91,7 @@ fn a_redo_is_refused_while_a_newer_migration_is_pending() {
     shop.execute(&["UPDATE products SET price = 6"]);
     shop.run().unwrap_err();
     let error = shop.redo().unwrap_err();
-    assert!(matches!(&error, MigrationError::NewerPending { pending, .. } if pending == "2_cents"), "{error:?}");
+    assert_matches!(&error, MigrationError::NewerPending { pending, .. } if pending == "2_cents");
     assert_eq!(shop.price(), 6);
 }
 
@@ -132,10 +132,10 @@ fn nothing_is_reverted_if_an_applied_version_is_missing_from_the_source() {
     conn.run_pending_migrations_locked(source(&migrations), AMPLE_TIME).unwrap();
     std::fs::remove_dir_all(migrations.path().join("1_one")).unwrap();
     let error = conn.revert_all_migrations_locked(source(&migrations), AMPLE_TIME).unwrap_err();
-    assert!(matches!(error, MigrationError::Unplanned { .. }), "{error:?}");
+    assert_matches!(error, MigrationError::Unplanned { .. });
     std::fs::remove_dir_all(migrations.path().join("3_three")).unwrap();
     let error = conn.revert_last_migration_locked(source(&migrations), AMPLE_TIME).unwrap_err();
-    assert!(matches!(error, MigrationError::Unplanned { .. }), "{error:?}");
+    assert_matches!(error, MigrationError::Unplanned { .. });
     assert_eq!(applied(&database), ["3", "2", "1"]);
 }
 
@@ -147,6 +147,6 @@ fn revert_last_and_redo_fail_if_no_migration_is_applied() {
         conn.revert_last_migration_locked(source(&migrations), AMPLE_TIME),
         conn.redo_last_migration_locked(source(&migrations), AMPLE_TIME),
     ] {
-        assert!(matches!(outcome, Err(MigrationError::Unplanned { .. })), "{outcome:?}");
+        assert_matches!(outcome, Err(MigrationError::Unplanned { .. }));
     }
 }

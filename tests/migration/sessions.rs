@@ -1,7 +1,7 @@
 //! Tests how migrations affect their session and its pool, including after interruptions, failures and panics.
 
 use std::{
-    fs,
+    assert_matches, fs,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::{
         Arc,
@@ -236,7 +236,7 @@ fn the_pool_closes_a_connection_on_which_a_migration_failed_or_panicked() {
     let failing = migrations(&[("1_fails", "LOCK TABLES written WRITE; USE mysql; NONSENSE", "")]);
     let first = id(&mut pool.get().unwrap());
     let failed = pool.get().unwrap().run_pending_migrations_locked(source(&failing), AMPLE_TIME);
-    assert!(matches!(failed, Err(MigrationError::Failed { .. })), "{failed:?}");
+    assert_matches!(failed, Err(MigrationError::Failed { .. }));
     let mut other = database.connect();
     other.batch_execute("SET SESSION lock_wait_timeout = 20; INSERT INTO written VALUES (1)").unwrap();
     let second = id(&mut pool.get().unwrap());
@@ -282,10 +282,10 @@ fn a_plain_connection_is_marked_as_broken_only_after_a_migration_fails() {
     assert!(!is_marked_as_broken(&mut conn));
     conn.revert_last_migration_locked(source(&three_tables()), AMPLE_TIME).unwrap();
     let unplanned = conn.revert_last_migration_locked(source(&migrations(&[])), AMPLE_TIME);
-    assert!(matches!(unplanned, Err(MigrationError::Unplanned { .. })), "{unplanned:?}");
+    assert_matches!(unplanned, Err(MigrationError::Unplanned { .. }));
     assert!(!is_marked_as_broken(&mut conn));
     let failed = conn.run_pending_migrations_locked(source(&migrations(&[("4_four", "NONSENSE", "")])), AMPLE_TIME);
-    assert!(matches!(failed, Err(MigrationError::Failed { .. })), "{failed:?}");
+    assert_matches!(failed, Err(MigrationError::Failed { .. }));
     assert!(is_marked_as_broken(&mut conn));
 }
 
@@ -303,7 +303,7 @@ fn migrations_outside_of_transactions_are_recorded_without_autocommit() {
     let mut conn = database.connect();
     conn.batch_execute("SET autocommit = 0").unwrap();
     let failed = conn.run_pending_migrations_locked(source(&folder), AMPLE_TIME);
-    assert!(matches!(&failed, Err(MigrationError::Failed { done, .. }) if done.len() == 2), "{failed:?}");
+    assert_matches!(&failed, Err(MigrationError::Failed { done, .. }) if done.len() == 2);
     drop(conn);
     assert_eq!(applied(&database), ["2", "1"]);
     let rows = "SELECT (SELECT COUNT(*) FROM one) + (SELECT COUNT(*) FROM two) AS number";

@@ -1,6 +1,6 @@
 //! Tests this crate's migrations together with an application's own set of migrations.
 
-use std::fs;
+use std::{assert_matches, fs};
 
 use diesel::{
     connection::SimpleConnection,
@@ -39,7 +39,7 @@ fn the_crates_migrations_run_beside_those_of_an_application() {
     assert!(database.has_table("named_lock_fences") && database.has_table("three"));
 
     let error = conn.revert_all_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap_err();
-    assert!(matches!(error, MigrationError::Unplanned { .. }), "{error:?}");
+    assert_matches!(error, MigrationError::Unplanned { .. });
     assert!(database.has_table("named_lock_fences"));
 }
 

@@ -1,7 +1,7 @@
 //! Tests a network stall that begins after the server has executed a migration, and before Diesel has recorded its
 //! version.
 
-use std::thread;
+use std::{assert_matches, thread};
 
 use diesel::{connection::SimpleConnection, prelude::*};
 use diesel_named_lock::migration::{MigrationError, MigrationExt};
@@ -69,7 +69,7 @@ fn after_a_stall_beyond_the_idle_limit_the_migration_is_not_repeated() {
     let outcome = migrate_through_stall(&database, "1", |session| {
         wait_until("the server to end the idle session", || !is_alive(session));
     });
-    assert!(matches!(&outcome, Err(MigrationError::Failed { version, .. }) if *version == "2".into()), "{outcome:?}");
+    assert_matches!(&outcome, Err(MigrationError::Failed { version, .. }) if *version == "2".into());
     let mut conn = database.connect();
     let clear = refusal(conn.run_pending_migrations_locked(source(&multiplying_migrations("DO 0")), AMPLE_TIME));
     conn.batch_execute(&format!("{}; {clear}", guides_sql("INSERT INTO __diesel_schema_migrations"))).unwrap();

@@ -1,6 +1,6 @@
 //! Tests an application's startup, in which one connection runs both this crate's migrations and the application's.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use diesel::{connection::SimpleConnection, prelude::*};
 use diesel_named_lock::{
@@ -51,7 +51,7 @@ fn an_upgrade_that_times_out_on_an_async_wrapper_is_not_recorded() {
     let mut old = database.connect();
     old.batch_execute("BEGIN; UPDATE named_lock_fences SET token = token").unwrap();
     let outcome = wrapper(&database.tcp_url()).run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME);
-    assert!(matches!(outcome, Err(MigrationError::Failed { .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(MigrationError::Failed { .. }));
     old.batch_execute("COMMIT").unwrap();
     assert_eq!(wrapper(&database.tcp_url()).run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap().len(), 2);
 }
@@ -72,10 +72,10 @@ fn a_connection_refuses_further_migrations_after_one_has_failed() {
     let mut conn = database.pool_of_one().get().unwrap();
     conn.run_pending_migrations_locked(source(&three_tables()), AMPLE_TIME).unwrap();
     let failed = conn.run_pending_migrations_locked(source(&migrations(&[("4_four", "NONSENSE", "")])), AMPLE_TIME);
-    assert!(matches!(failed, Err(MigrationError::Failed { .. })), "{failed:?}");
+    assert_matches!(failed, Err(MigrationError::Failed { .. }));
     assert!(failed.unwrap_err().to_string().ends_with("on a new connection"));
     let refused = conn.run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME);
-    assert!(matches!(refused, Err(MigrationError::Lock(NamedLockError::Broken { .. }))), "{refused:?}");
+    assert_matches!(refused, Err(MigrationError::Lock(NamedLockError::Broken { .. })));
 }
 
 #[test]
@@ -86,7 +86,7 @@ fn a_process_with_nothing_pending_does_not_wait_for_the_migration_of_another() {
     let mut conn = database.connect();
     assert_eq!(conn.run_pending_migrations_locked(source(&theirs), Duration::ZERO).unwrap(), []);
     let pending = conn.run_pending_migrations_locked(MIGRATIONS, Duration::ZERO);
-    assert!(matches!(pending, Err(MigrationError::Lock(NamedLockError::Timeout { .. }))), "{pending:?}");
+    assert_matches!(pending, Err(MigrationError::Lock(NamedLockError::Timeout { .. })));
 }
 
 #[test]
@@ -97,7 +97,7 @@ fn a_process_with_nothing_pending_is_refused_inside_a_transaction_and_does_not_c
     begin(&mut conn).unwrap();
     conn.batch_execute("INSERT INTO one VALUES (1)").unwrap();
     let refused = conn.run_pending_migrations_locked(source(&ours), AMPLE_TIME);
-    assert!(matches!(refused, Err(MigrationError::Lock(NamedLockError::OpenTransaction { .. }))), "{refused:?}");
+    assert_matches!(refused, Err(MigrationError::Lock(NamedLockError::OpenTransaction { .. })));
     assert_eq!(number(&mut database.connect(), "SELECT COUNT(*) AS number FROM one"), Some(0));
 }
 
@@ -108,6 +108,6 @@ fn a_start_inside_a_raw_transaction_is_refused_and_does_not_commit_it() {
     conn.run_pending_migrations_locked(source(&ours), AMPLE_TIME).unwrap();
     conn.batch_execute("BEGIN; INSERT INTO one VALUES (1)").unwrap();
     let refused = conn.run_pending_migrations_locked(source(&ours), AMPLE_TIME);
-    assert!(matches!(refused, Err(MigrationError::Lock(NamedLockError::OpenTransaction { .. }))), "{refused:?}");
+    assert_matches!(refused, Err(MigrationError::Lock(NamedLockError::OpenTransaction { .. })));
     assert_eq!(number(&mut database.connect(), "SELECT COUNT(*) AS number FROM one"), Some(0));
 }

@@ -1,6 +1,6 @@
 //! Tests that upgrading the tables of earlier releases keeps every row and its meaning.
 
-use std::{fmt::Write, fs, thread, time::Duration};
+use std::{assert_matches, fmt::Write, fs, thread, time::Duration};
 
 use diesel::{connection::SimpleConnection, migration::MigrationSource, prelude::*};
 use diesel_migrations::{FileBasedMigrations, MigrationHarness};
@@ -53,7 +53,7 @@ fn an_upgrade_keeps_every_row_of_each_release() {
                 let job = SingletonJob::new("invoices").unwrap().once_for(key).lock_per_key();
                 job.run(&mut database.connect(), |_| Ok::<_, JobError>(())).unwrap()
             };
-            assert!(matches!((run("monday"), run("tuesday")), (JobOutcome::NotDue { .. }, JobOutcome::Ran(()))));
+            assert_matches!((run("monday"), run("tuesday")), (JobOutcome::NotDue { .. }, JobOutcome::Ran(())));
         }
     }
 }
@@ -218,7 +218,7 @@ fn a_table_that_the_upgrade_cannot_see_is_refused_later_with_advice_that_works()
 #[test]
 fn a_fence_check_on_the_first_releases_table_names_the_migrations_to_run() {
     let error = checked_token(&database_of(FIRST_RELEASE)).unwrap_err();
-    assert!(matches!(error, FenceError::OutdatedTable { .. }), "{error:?}");
+    assert_matches!(error, FenceError::OutdatedTable { .. });
     assert!(error.to_string().contains("migration::MIGRATIONS"), "{error}");
 }
 

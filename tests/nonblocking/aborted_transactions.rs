@@ -1,6 +1,7 @@
 //! Tests that async calls do not hide Galera's abort of a transaction.
 
 use std::{
+    assert_matches,
     future::poll_fn,
     panic::{AssertUnwindSafe, catch_unwind},
     pin::pin,
@@ -63,10 +64,7 @@ async fn abort_each_statement(
         outcomes.push(Outcome::of(result, guard.still_holds().await));
         let released = guard.release().await.map(drop).map_err(NamedLockError::from);
         if outcomes.last() == Some(&Reported) {
-            assert!(
-                matches!(released, Err(NamedLockError::TransactionLeftOpen { depth: Some(1), .. })),
-                "{released:?}"
-            );
+            assert_matches!(released, Err(NamedLockError::TransactionLeftOpen { depth: Some(1), .. }));
         }
     }
     outcomes

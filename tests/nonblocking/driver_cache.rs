@@ -1,6 +1,8 @@
 //! Tests connections that `try_from` makes from those of mysql_async. Unlike `establish`, `try_from` leaves the
 //! driver's statement cache on, and that cache closes statements that Diesel's cache still uses.
 
+use std::assert_matches;
+
 use diesel::{ExpressionMethods, QueryDsl, sql_query};
 use diesel_async::RunQueryDsl;
 use diesel_named_lock::{NamedLockError, nonblocking::NamedLockExt};
@@ -45,5 +47,5 @@ async fn a_section_with_many_statements_succeeds_without_the_drivers_cache() {
 #[tokio::test]
 async fn a_section_with_many_statements_commits_and_is_lost_with_the_drivers_cache() {
     let result = run_many_statements(DEFAULT_STMT_CACHE_SIZE).await;
-    assert!(matches!(result, Err(NamedLockError::Lost { .. })), "{result:?}");
+    assert_matches!(result, Err(NamedLockError::Lost { .. }));
 }

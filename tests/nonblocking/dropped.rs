@@ -1,6 +1,6 @@
 //! Tests what happens when the future of a section is dropped while it waits, runs its closure or releases its lock.
 
-use std::{cell::RefCell, sync::OnceLock, time::Instant};
+use std::{assert_matches, cell::RefCell, sync::OnceLock, time::Instant};
 
 use diesel::{
     QueryResult,
@@ -30,7 +30,7 @@ use tokio::runtime::Runtime;
 /// Asserts that a new section on `conn` fails with `Broken`.
 async fn assert_broken<C: NamedLockConnection<Db>>(conn: &mut C, name: &str) {
     let refused = conn.with_named_lock(name, AMPLE_TIME, async |_| Ok::<_, NamedLockError>(())).await;
-    assert!(matches!(refused, Err(NamedLockError::Broken { .. })), "{refused:?}");
+    assert_matches!(refused, Err(NamedLockError::Broken { .. }));
 }
 
 async fn drop_in_the_closure<C: NamedLockConnection<Db>>(conn: &mut C, name: &str) {
@@ -362,7 +362,7 @@ async fn a_section_whose_closure_drops_a_statement_is_lost_and_its_connection_is
             let outcome = outcome.await;
             let took = start.elapsed();
             println!("{statement}, warm {is_warm}: {took:?}");
-            assert!(matches!(outcome, Err(NamedLockError::Lost { .. })), "{statement}, warm {is_warm}: {outcome:?}");
+            assert_matches!(outcome, Err(NamedLockError::Lost { .. }), "{statement}, warm {is_warm}");
             assert_free_soon(&name);
             assert_broken(&mut conn, &name).await;
         }
@@ -375,10 +375,10 @@ async fn still_holds_fails_after_the_closure_has_dropped_a_statement() {
     let outcome = conn.with_named_lock(&*name, AMPLE_TIME, async |conn| {
         drop_a_statement(conn, "SELECT GET_LOCK('gate', 60)").await;
         let response = conn.still_holds(&*name).await;
-        assert!(matches!(response, Err(NamedLockError::Database(_))), "{response:?}");
+        assert_matches!(response, Err(NamedLockError::Database(_)));
         Ok::<_, NamedLockError>(())
     });
-    assert!(matches!(outcome.await, Err(NamedLockError::Lost { .. })));
+    assert_matches!(outcome.await, Err(NamedLockError::Lost { .. }));
     assert_free_soon(&name);
 }
 
@@ -429,7 +429,7 @@ async fn dropping_an_inner_section_on_the_same_connection_makes_the_outer_sectio
         Ok::<_, NamedLockError>(())
     });
     let outcome = section.await;
-    assert!(matches!(outcome, Err(NamedLockError::Lost { .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::Lost { .. }));
     assert_free_soon(&outer);
     assert_free_soon(&inner);
 }

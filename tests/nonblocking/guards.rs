@@ -1,6 +1,6 @@
 //! Tests async guards, which own a connection and hold a lock until they are released or dropped.
 
-use std::{mem, time::Duration};
+use std::{assert_matches, mem, time::Duration};
 
 use diesel::{QueryResult, result::Error, sql_query};
 use diesel_async::{RunQueryDsl, SimpleAsyncConnection, pooled_connection::bb8::Pool};
@@ -95,7 +95,7 @@ async fn a_guard_whose_session_is_killed_is_lost_when_it_is_released() {
     wait_until("the session to be gone", || !is_alive(guard.connection_id().get()));
     assert!(guard.still_holds().await.is_err());
     let error = guard.release().await.map(drop).unwrap_err().error;
-    assert!(matches!(error, NamedLockError::Lost { .. }), "{error:?}");
+    assert_matches!(error, NamedLockError::Lost { .. });
 }
 
 #[tokio::test]
@@ -106,7 +106,7 @@ async fn a_transaction_left_open_is_rolled_back_and_reported_at_the_release() {
     begin(&mut *guard).await.unwrap();
     sql_query(format!("INSERT INTO {table} VALUES (1)")).execute(&mut *guard).await.unwrap();
     let (mut conn, error) = guard.release().await.map(drop).unwrap_err().into_parts();
-    assert!(matches!(error, NamedLockError::TransactionLeftOpen { depth: Some(1), .. }), "{error:?}");
+    assert_matches!(error, NamedLockError::TransactionLeftOpen { depth: Some(1), .. });
     assert_free(&name);
     // Run the query in the session that inserted the row, because that session would see the row even if the
     // transaction were still open.

@@ -1,5 +1,7 @@
 //! Tests a locked transaction whose closure ignores an error.
 
+use std::assert_matches;
+
 use diesel::sql_query;
 use diesel_async::{RunQueryDsl, SimpleAsyncConnection};
 use diesel_named_lock::{
@@ -44,7 +46,7 @@ async fn a_transaction_fails_if_its_closure_ignores_a_deadlock() {
     };
     results.push(lock.run_transaction(&mut connect().await, in_batch).await);
     for result in results {
-        assert!(matches!(result, Err(NamedLockError::TransactionAborted { .. })), "{result:?}");
+        assert_matches!(result, Err(NamedLockError::TransactionAborted { .. }));
     }
 }
 
@@ -69,23 +71,25 @@ async fn ignore_conflict(
 async fn a_transaction_fails_if_its_closure_ignores_an_outdated_snapshot() {
     if has_snapshot_isolation() {
         let outcome = ignore_conflict(server(), SNAPSHOT_ISOLATION, Conflict::outdate_snapshot).await;
-        assert!(matches!(outcome, (Err(NamedLockError::TransactionAborted { .. }), false)), "{outcome:?}");
+        assert_matches!(outcome, (Err(NamedLockError::TransactionAborted { .. }), false));
     }
 }
 
 #[tokio::test]
 async fn by_default_a_transaction_commits_if_its_closure_ignores_a_timeout() {
     let outcome = ignore_conflict(server(), SHORTEST_LOCK_WAIT, Conflict::lock_second_row).await;
-    assert!(matches!(outcome, (Ok(()), true)), "{outcome:?}");
+    assert_matches!(outcome, (Ok(()), true));
 }
 
 mod special_servers {
+    use std::assert_matches;
+
     use super::*;
 
     #[tokio::test]
     async fn a_transaction_fails_if_its_closure_ignores_a_timeout_that_rolls_it_back() {
         let server = server_that_rolls_back_on_timeout();
         let outcome = ignore_conflict(&server, SHORTEST_LOCK_WAIT, Conflict::lock_second_row).await;
-        assert!(matches!(outcome, (Err(NamedLockError::TransactionAborted { .. }), false)), "{outcome:?}");
+        assert_matches!(outcome, (Err(NamedLockError::TransactionAborted { .. }), false));
     }
 }

@@ -1,7 +1,7 @@
 //! Interrupts the statements of an async section as `KILL QUERY` would, several times in a row. The result must be
 //! correct, and the session must survive unless the retries run out.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use diesel_async::{AsyncConnection, SimpleAsyncConnection};
 use diesel_named_lock::{
@@ -164,7 +164,7 @@ async fn an_interrupted_rollback_is_retried() {
             Err::<(), NamedLockError>(diesel::result::Error::NotFound.into())
         });
         let error = failed.await.unwrap_err();
-        assert!(matches!(error, NamedLockError::Database(diesel::result::Error::NotFound)), "{times}: {error:?}");
+        assert_matches!(error, NamedLockError::Database(diesel::result::Error::NotFound), "{times}");
         interrupted.assert_recovered("the roll-back of a transaction", &mut conn).await;
 
         for sql in ["", "ROLLBACK"] {
@@ -204,7 +204,7 @@ async fn a_transaction_whose_commit_is_interrupted_is_rolled_back() {
                 interrupted.interrupt("")
             })
             .await;
-        assert!(matches!(written, Err(NamedLockError::Database(_))), "{times}: {written:?}");
+        assert_matches!(written, Err(NamedLockError::Database(_)), "{times}");
         interrupted.assert_recovered("the commit of a transaction", &mut conn).await;
         begin(&mut conn).await.unwrap();
         assert_eq!(number(&mut conn, &format!("SELECT COUNT(*) AS number FROM {table}")).await, 0);
@@ -261,7 +261,7 @@ async fn a_failed_rollback_to_a_savepoint_is_reported_instead_of_the_error_of_th
     begin(&mut *guard).await.unwrap();
     interrupted.interrupt("ROLLBACK TO").unwrap();
     let reported = guard.transaction(async |_| Err::<(), _>(diesel::result::Error::NotFound)).await;
-    assert!(matches!(reported, Err(diesel::result::Error::DatabaseError(..))), "{reported:?}");
+    assert_matches!(reported, Err(diesel::result::Error::DatabaseError(..)));
 }
 
 /// Once `is_lost()` has returned `true`, the section must return `Lost`. Interrupted pings don't end the session by
@@ -280,7 +280,7 @@ async fn a_section_is_lost_if_every_attempt_of_a_ping_is_interrupted() {
         Ok(())
     });
     let lost = section.await;
-    assert!(matches!(lost, Err(NamedLockError::Lost { .. })), "{lost:?}");
+    assert_matches!(lost, Err(NamedLockError::Lost { .. }));
 }
 
 #[tokio::test]
@@ -291,7 +291,7 @@ async fn a_guard_is_lost_if_every_attempt_of_a_ping_is_interrupted() {
     let watched = guard.keep_alive(AMPLE_TIME).await.unwrap();
     until("the loss", || watched.is_lost()).await;
     let lost = watched.into_guard().await.release().await.map(drop).unwrap_err();
-    assert!(matches!(lost.error, NamedLockError::Lost { .. }), "{lost:?}");
+    assert_matches!(lost.error, NamedLockError::Lost { .. }, "{lost:?}");
     assert_free_soon(&interrupted.name);
 }
 
@@ -310,7 +310,7 @@ async fn sections_work_with_an_sql_select_limit_of_zero() {
     conn.batch_execute("SET SESSION sql_select_limit = 0").await.unwrap();
     for lock in [NamedLock::new(&*name).unwrap(), NamedLock::new(&*name).unwrap().idle_limit(AMPLE_TIME).reentrant()] {
         let outcome: Outcome<_> = lock.run(&mut conn, async |conn| conn.still_holds(&*name).await).await;
-        assert!(matches!(outcome, Ok(true)), "{lock:?}: {outcome:?}");
+        assert_matches!(outcome, Ok(true), "{lock:?}");
     }
     assert_eq!(holder(&name), None);
     assert!(is_alive(own));

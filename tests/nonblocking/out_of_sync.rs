@@ -1,7 +1,7 @@
 //! Tests closures that leave their connection out of sync, with a response that is unread or that will take a long time
 //! to arrive.
 
-use std::{sync::Arc, time::Duration};
+use std::{assert_matches, sync::Arc, time::Duration};
 
 use diesel::{
     QueryResult,
@@ -44,7 +44,7 @@ async fn leave_rows_unread(conn: &mut impl NamedLockConnection<Db>, name: &str) 
         Ok::<_, NamedLockError>(())
     });
     let outcome = section.await;
-    assert!(matches!(outcome, Err(NamedLockError::Lost { .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::Lost { .. }));
 }
 
 /// The unread rows keep the section from sending even the statement that kills its session, so the section has to close
@@ -90,7 +90,7 @@ async fn assert_next_task_runs_after_a_dropped_statement<P: ConnectionPool<Db>>(
         Ok::<_, NamedLockError>(())
     });
     let outcome = section.await;
-    assert!(matches!(outcome, Err(NamedLockError::Lost { .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::Lost { .. }));
     locks.with_named_lock(&*name, AMPLE_TIME, async |_| Ok::<_, NamedLockError>(())).await.unwrap();
     done.notify_one();
     holds_row.await.unwrap();
@@ -123,7 +123,7 @@ async fn a_statement_cancelled_during_its_prepare_is_not_executed_in_place_of_th
             Ok(())
         })
         .await;
-    assert!(matches!(outcome, Err(NamedLockError::Lost { .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::Lost { .. }));
     assert_free_soon(&name);
     assert_eq!(number(&mut other, &format!("SELECT COUNT(*) AS number FROM {table}")).await, 0);
 }
@@ -140,7 +140,7 @@ async fn dropping_a_savepoint_statement_fails_the_transaction_without_a_panic() 
             Ok(())
         })
         .await;
-    assert!(matches!(outcome, Err(Error::BrokenTransactionManager)), "{outcome:?}");
+    assert_matches!(outcome, Err(Error::BrokenTransactionManager));
     assert_free_soon(&name);
 }
 

@@ -1,5 +1,7 @@
 //! Tests async sections with transactions that Diesel does not know about. `behaviour` has the other ways to begin one.
 
+use std::assert_matches;
+
 use diesel_async::{AsyncConnection, SimpleAsyncConnection};
 use diesel_named_lock::{
     NamedLockError,
@@ -24,12 +26,12 @@ async fn a_raw_transaction_is_refused_at_the_start_and_rolled_back_at_the_end() 
         let write = format!("{begin}; INSERT INTO {table} VALUES (1)");
         let ran =
             conn.with_named_lock(&name, AMPLE_TIME, async |conn| Outcome::Ok(conn.batch_execute(&write).await?)).await;
-        assert!(matches!(ran, Err(NamedLockError::TransactionLeftOpen { depth: Some(0), .. })), "{ran:?}");
+        assert_matches!(ran, Err(NamedLockError::TransactionLeftOpen { depth: Some(0), .. }));
         assert_eq!(number(&mut conn, &format!("SELECT COUNT(*) AS number FROM {table}")).await, 0);
 
         conn.batch_execute(&write).await.unwrap();
         let ran = conn.with_named_lock(&name, AMPLE_TIME, async |_| Outcome::Ok(())).await;
-        assert!(matches!(ran, Err(NamedLockError::OpenTransaction { depth: 0, .. })), "{ran:?}");
+        assert_matches!(ran, Err(NamedLockError::OpenTransaction { depth: 0, .. }));
         assert_free(&name);
     }
 }
@@ -41,7 +43,7 @@ async fn a_reentrant_transaction_is_refused_because_its_begin_would_commit_the_r
     let ran = lock.run(&mut conn, async move |conn| {
         conn.batch_execute("BEGIN").await?;
         let refused = inner.run_transaction(conn, async |_| Outcome::Ok(())).await;
-        assert!(matches!(refused, Err(NamedLockError::OpenTransaction { depth: 0, .. })), "{refused:?}");
+        assert_matches!(refused, Err(NamedLockError::OpenTransaction { depth: 0, .. }));
         Outcome::Ok(conn.batch_execute("ROLLBACK").await?)
     });
     ran.await.unwrap();
@@ -66,6 +68,6 @@ async fn a_pool_passes_no_raw_transaction_to_its_next_section() {
         locks.with_named_lock(&name, AMPLE_TIME, async |conn| Outcome::Ok(number(conn, &count).await)).await
     };
     let (first, next) = tokio::join!(first, next);
-    assert!(matches!(first, Err(NamedLockError::TransactionLeftOpen { .. })), "{first:?}");
+    assert_matches!(first, Err(NamedLockError::TransactionLeftOpen { .. }));
     assert_eq!(next.unwrap(), 0);
 }

@@ -1,6 +1,7 @@
 //! Tests async sections that run to their end without being dropped.
 
 use std::{
+    assert_matches,
     future::{Ready, poll_fn},
     pin::pin,
     sync::atomic::{AtomicBool, Ordering},
@@ -140,7 +141,7 @@ async fn a_transaction_left_open_is_rolled_back_and_reported() {
     let (name, mut conn) = (unique_name("left_open"), connect().await);
     let lock = NamedLock::new(&*name).unwrap();
     let outcome = lock.run(&mut conn, async |conn| Ok(begin(conn).await?)).await;
-    assert!(matches!(outcome, Err(NamedLockError::TransactionLeftOpen { depth: Some(1), .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::TransactionLeftOpen { depth: Some(1), .. }));
     assert_free(&name);
     conn.with_named_lock(&*name, AMPLE_TIME, async |_| Ok::<_, NamedLockError>(())).await.unwrap();
 }
@@ -154,7 +155,7 @@ async fn a_section_whose_session_is_killed_is_lost() {
             Ok::<_, NamedLockError>(())
         })
         .await;
-    assert!(matches!(outcome, Err(NamedLockError::Lost { .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::Lost { .. }));
     assert_free_soon(&name);
 }
 
@@ -164,7 +165,7 @@ async fn a_section_over_the_same_lock_is_refused_unless_it_is_reentrant() {
     let lock = NamedLock::new(&*name).unwrap();
     lock.run(&mut conn, async |conn| {
         let refused = lock.run(conn, async |_| Ok::<_, NamedLockError>(())).await;
-        assert!(matches!(refused, Err(NamedLockError::AlreadyHeld { .. })), "{refused:?}");
+        assert_matches!(refused, Err(NamedLockError::AlreadyHeld { .. }));
         lock.clone().reentrant().run(conn, async |_| Ok::<_, NamedLockError>(())).await?;
         assert!(conn.still_holds(&*name).await?);
         Ok::<_, NamedLockError>(())
@@ -196,7 +197,7 @@ async fn a_section_returns_its_value_and_a_lost_error_if_the_closure_releases_th
         .section(&mut conn, async |conn| number(conn, &format!("SELECT RELEASE_LOCK('{name}') AS number")).await);
     let section = section.await.unwrap();
     assert_eq!(section.value, 1);
-    assert!(matches!(section.error, Some(NamedLockError::Lost { .. })), "{:?}", section.error);
+    assert_matches!(section.error, Some(NamedLockError::Lost { .. }));
 }
 
 #[tokio::test]
@@ -221,7 +222,7 @@ async fn an_idle_session_is_kept_alive_while_the_closure_computes() {
         until("the idle session to be gone", || !is_alive(own)).await;
         Ok::<_, NamedLockError>(())
     });
-    assert!(matches!(lost.await, Err(NamedLockError::Lost { .. })));
+    assert_matches!(lost.await, Err(NamedLockError::Lost { .. }));
 }
 
 #[tokio::test]
@@ -262,11 +263,11 @@ async fn cancelling_a_computation_between_two_pings_keeps_the_lock_and_the_sessi
 async fn an_invalid_name_is_refused_and_the_connection_stays_usable() {
     let mut conn = connect().await;
     let outcome = conn.with_named_lock("", AMPLE_TIME, async |_| Ok::<_, NamedLockError>(())).await;
-    assert!(matches!(outcome, Err(NamedLockError::InvalidName(_))), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::InvalidName(_)));
     assert_eq!(number(&mut conn, "SELECT 3 AS number").await, 3);
     let section = conn.with_named_lock(unique_name("asked"), AMPLE_TIME, async |conn| {
         let checked = conn.still_holds("").await;
-        assert!(matches!(checked, Err(NamedLockError::InvalidName(_))), "{checked:?}");
+        assert_matches!(checked, Err(NamedLockError::InvalidName(_)));
         Ok::<_, NamedLockError>(())
     });
     section.await.unwrap();

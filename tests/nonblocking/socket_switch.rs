@@ -1,6 +1,8 @@
 //! Tests the refusal of a connection that mysql_async has switched to a local socket. These tests fail if a new version
 //! of the driver sends other statements while it connects, and so defeats the detection.
 
+use std::assert_matches;
+
 use diesel::QueryResult;
 use diesel_async::{AsyncConnection, SimpleAsyncConnection, async_connection_wrapper::AsyncConnectionWrapper};
 use diesel_named_lock::{NamedLockError, nonblocking::NamedLock};
@@ -23,7 +25,8 @@ async fn section(conn: &mut AsyncDbConnection) -> Result<(), NamedLockError> {
 #[track_caller]
 fn assert_refused(ran: Result<(), NamedLockError>) {
     let error = ran.unwrap_err();
-    assert!(matches!(error, NamedLockError::SwitchedToSocket { .. }) && !error.is_transient(), "{error:?}");
+    assert_matches!(error, NamedLockError::SwitchedToSocket { .. });
+    assert!(!error.is_transient(), "{error:?}");
     assert!(error.to_string().contains("prefer_socket=false"), "{error}");
 }
 

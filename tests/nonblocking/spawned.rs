@@ -4,7 +4,7 @@
 //! lifetime parameter (rust-lang/rust#100013). A generic function would hide that, so macros repeat the tests for each
 //! type.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use diesel::QueryResult;
 use diesel_async::{
@@ -115,7 +115,7 @@ macro_rules! borrowing_methods {
             operator::server_report(conn).await.unwrap();
             // MariaDB can't list its locks without a plugin.
             let listed = operator::named_locks(conn).await;
-            assert!(matches!(listed, Ok(_) | Err(operator::OperatorError::ListUnavailable { .. })), "{listed:?}");
+            assert_matches!(listed, Ok(_) | Err(operator::OperatorError::ListUnavailable { .. }));
         });
     };
 }

@@ -2,6 +2,7 @@
 //! earlier statement, or be the last thing that the server sends.
 
 use std::{
+    assert_matches,
     pin::pin,
     sync::{
         Arc,
@@ -86,7 +87,7 @@ async fn a_deadlock_of_a_cancelled_statement_is_not_reported_as_an_abort() {
     assert!(first.is_err() && !is_abort(&first) && is_marked_broken(&mut conn), "{first:?}");
 
     let retry = conn.transaction(async |conn| insert(conn, 2).await.and(insert(conn, 1).await)).await;
-    assert!(matches!(retry, Err(Error::BrokenTransactionManager)), "{retry:?}");
+    assert_matches!(retry, Err(Error::BrokenTransactionManager));
     assert_eq!(common::number(&mut rival, "SELECT COUNT(*) AS number FROM items FOR UPDATE"), Some(1));
 }
 
@@ -125,7 +126,7 @@ impl SilentAfterError {
         let error = timeout(PATIENCE, call(&mut this.conn, &name)).await.expect("the call hangs").unwrap_err();
         assert!(format!("{error:?}").contains("NoResponse { seconds: 10 }"), "{error:?}");
         assert_eq!(AtomicU32::load(&this.later_statements, SeqCst), 1);
-        assert!(matches!(begin(&mut this.conn).await, Err(Error::BrokenTransactionManager)));
+        assert_matches!(begin(&mut this.conn).await, Err(Error::BrokenTransactionManager));
     }
 }
 
@@ -157,7 +158,7 @@ async fn an_acquire_times_out_if_the_server_is_silent_after_an_error() {
     AnsiTransactionManager::rollback_transaction(&mut silent.conn).await.unwrap();
     silent.interrupting.interrupt(1, "GET_LOCK");
     let section = timeout(PATIENCE, lock.run(&mut silent.conn, async |_| Ok(()))).await.expect("the acquire hangs");
-    assert!(matches!(section, Err(NamedLockError::Broken { .. })), "{section:?}");
+    assert_matches!(section, Err(NamedLockError::Broken { .. }));
 }
 
 /// A rollback is sent in the same way as the statements that read an error's number, which do have a time limit.
@@ -173,5 +174,5 @@ async fn a_rollback_has_no_time_limit() {
     time::resume();
     proxy.resume();
     let section = section.await;
-    assert!(matches!(section, Err(NamedLockError::TransactionLeftOpen { .. })), "{section:?}");
+    assert_matches!(section, Err(NamedLockError::TransactionLeftOpen { .. }));
 }

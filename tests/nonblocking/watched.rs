@@ -1,6 +1,9 @@
 //! Tests `keep_alive`, which pings a guard's session in the background and detects the loss of its lock.
 
-use std::time::{Duration, Instant};
+use std::{
+    assert_matches,
+    time::{Duration, Instant},
+};
 
 use diesel_async::{AsyncConnection, SimpleAsyncConnection};
 use diesel_named_lock::{
@@ -62,7 +65,7 @@ async fn a_watched_guard_detects_a_killed_session_and_its_release_returns_lost()
     timeout(AMPLE_TIME, watched.lost()).await.expect("the loss is noticed");
     assert!(watched.is_lost() && watched.lost_for().is_some());
     let error = watched.into_guard().await.release().await.map(drop).unwrap_err().error;
-    assert!(matches!(error, NamedLockError::Lost { .. }), "{error:?}");
+    assert_matches!(error, NamedLockError::Lost { .. });
 }
 
 #[tokio::test]
@@ -88,7 +91,7 @@ async fn a_guard_whose_runtime_was_blocked_for_the_idle_limit_is_lost() {
     until("the response to the first ping", || start.elapsed() > watched.silent_for() || watched.is_lost()).await;
     wait_until("the silence to count as a loss", || watched.is_lost());
     let error = watched.into_guard().await.release().await.map(drop).unwrap_err().error;
-    assert!(matches!(error, NamedLockError::Lost { .. }), "{error:?}");
+    assert_matches!(error, NamedLockError::Lost { .. });
 }
 
 #[tokio::test]

@@ -1,6 +1,6 @@
 //! Tests `run_within`, whose closure receives an application's value that contains the connection.
 
-use std::{future::pending, sync::Arc};
+use std::{assert_matches, future::pending, sync::Arc};
 
 use diesel::QueryResult;
 use diesel_named_lock::{NamedLockError, nonblocking::NamedLock};
@@ -37,13 +37,13 @@ async fn the_inner_connection_holds_the_lock_until_the_closure_returns() {
 async fn a_transaction_left_open_and_a_swapped_connection_are_reported() {
     let (mut shop, lock, name) = shop().await;
     let outcome = lock.run_within(&mut shop, first, async |shop| Ok(begin(first(shop)).await?)).await;
-    assert!(matches!(outcome, Err(NamedLockError::TransactionLeftOpen { .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::TransactionLeftOpen { .. }));
     let swap = async |shop: &mut Shop| {
         shop.0.reverse();
         Ok(())
     };
     let outcome = lock.run_within(&mut shop, first, swap).await;
-    assert!(matches!(outcome, Err(NamedLockError::ConnectionSwapped { ended: true, .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::ConnectionSwapped { ended: true, .. }));
     assert_free(&name);
 }
 

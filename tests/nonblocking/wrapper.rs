@@ -1,6 +1,9 @@
 //! Tests the blocking API on an async connection that is wrapped in `AsyncConnectionWrapper`.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::{
+    assert_matches,
+    panic::{AssertUnwindSafe, catch_unwind},
+};
 
 use diesel::{
     Connection, QueryResult, RunQueryDsl,
@@ -67,7 +70,7 @@ fn a_transaction_whose_commit_is_interrupted_is_rolled_back() {
             proxy.interrupt(1, "COMMIT");
             Ok(())
         });
-    assert!(matches!(written, Err(NamedLockError::Database(_))), "{written:?}");
+    assert_matches!(written, Err(NamedLockError::Database(_)));
     conn.transaction(|conn| {
         assert_eq!(number(conn, &format!("SELECT COUNT(*) AS number FROM {table}")), Some(0));
         QueryResult::Ok(())
@@ -82,7 +85,7 @@ fn a_section_whose_session_is_killed_is_lost() {
         kill(id(conn));
         Ok::<_, NamedLockError>(())
     });
-    assert!(matches!(outcome, Err(NamedLockError::Lost { .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::Lost { .. }));
     assert_free_soon(&name);
 }
 

@@ -1,6 +1,7 @@
 //! Tests `break_lock` and `kill_holder`, which kill the session that holds a lock.
 
 use std::{
+    assert_matches,
     sync::mpsc::channel,
     time::{Duration, Instant},
 };
@@ -43,10 +44,7 @@ fn break_lock_kills_and_returns_the_holder_whose_section_is_then_lost() {
     assert_free(name.as_str());
     broken.send(()).unwrap();
     let outcome = section.join().unwrap();
-    assert!(
-        matches!(outcome, Err(NamedLockError::Lost { connection_id, .. }) if connection_id == holding),
-        "{outcome:?}"
-    );
+    assert_matches!(outcome, Err(NamedLockError::Lost { connection_id, .. }) if connection_id == holding);
 }
 
 #[test]
@@ -130,10 +128,7 @@ fn a_session_cannot_break_its_own_lock() {
     get_lock(&mut conn, name.as_str(), 0);
     let another = id(&mut connect());
     for refused in [break_lock(&mut conn, &name).err(), kill_holder(&mut conn, &name, another.into()).err()] {
-        assert!(
-            matches!(refused, Some(OperatorError::HeldHere { connection_id, .. }) if connection_id == own),
-            "{refused:?}"
-        );
+        assert_matches!(refused, Some(OperatorError::HeldHere { connection_id, .. }) if connection_id == own);
     }
     assert_eq!(holder(name.as_str()), Some(own));
     conn.transaction(|conn| diesel::sql_query("SELECT 1").execute(conn)).expect("a working connection");

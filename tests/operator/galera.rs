@@ -1,5 +1,7 @@
 //! Tests Galera nodes, which commit before a `KILL`, and may be cut off from the majority of their cluster.
 
+use std::assert_matches;
+
 use diesel::{connection::SimpleConnection, r2d2::Pool};
 use diesel_named_lock::{
     IdleLimit, LockName, NamedLockError, NamedLockExt,
@@ -44,7 +46,7 @@ fn breaking_a_lock_is_refused_inside_any_transaction_and_works_after_its_end() {
         let count = format!("SELECT COUNT(*) AS number FROM {table}");
         assert_eq!([number(&mut conn, &count), number(&mut observer, &count)], [Some(1), Some(0)], "{raw_begin:?}");
         for refused in refusals {
-            assert!(matches!(refused, Some(OperatorError::InTransaction { .. })), "{refused:?}");
+            assert_matches!(refused, Some(OperatorError::InTransaction { .. }));
         }
         conn.batch_execute("ROLLBACK").unwrap();
         assert_eq!(break_lock(&mut conn, &name).unwrap().expect("a holder").connection_id, session);

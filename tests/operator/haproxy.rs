@@ -1,7 +1,7 @@
 //! Tests sections behind HAProxy, which closes connections that are idle for longer than its timeouts. That affects
 //! both sessions that hold a lock and sessions that wait for one.
 
-use std::{thread, time::Duration};
+use std::{assert_matches, thread, time::Duration};
 
 use diesel_named_lock::{NamedLockError, NamedLockExt};
 
@@ -20,7 +20,7 @@ fn behind_haproxy_a_section_that_is_idle_for_longer_than_its_timeout_is_lost() {
         wait_until("the session to be cut", || !is_alive(own));
         Ok::<_, NamedLockError>(())
     });
-    assert!(matches!(outcome, Err(NamedLockError::Lost { .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::Lost { .. }));
     assert_free_soon(&name);
 }
 
@@ -47,12 +47,12 @@ fn behind_haproxy_a_wait_longer_than_its_timeout_returns_broken_and_leaves_no_wa
     let own = id(&mut conn);
     let elsewhere = hold_elsewhere(&name);
     let outcome = conn.with_named_lock(&name, AMPLE_TIME, |_| Ok::<_, NamedLockError>(()));
-    assert!(matches!(outcome, Err(NamedLockError::Broken { .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::Broken { .. }));
     // The server checks only once per second whether a waiting client is still connected.
     wait_until("the waiting session to be gone", || !is_alive(own));
 
     let outcome = proxy.connect().with_named_lock(&name, IDLE / 12, |_| Ok::<_, NamedLockError>(()));
-    assert!(matches!(outcome, Err(NamedLockError::Timeout { .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::Timeout { .. }));
     drop(elsewhere);
     assert_free_soon(&name);
 }

@@ -4,6 +4,7 @@
 //! `EXISTS` subquery evaluates to false.
 
 use std::{
+    assert_matches,
     sync::atomic::{AtomicBool, Ordering},
     thread,
     time::{Duration, Instant},
@@ -83,7 +84,7 @@ fn assert_lists_under_kill_query(mut conn: DbConnection, killer: DbConnection, n
             true
         }
         Err(error) => {
-            assert!(matches!(error, OperatorError::Database(_)), "{error}");
+            assert_matches!(error, OperatorError::Database(_));
             false
         }
     });

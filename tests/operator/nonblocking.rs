@@ -1,5 +1,7 @@
 //! Tests the async versions of the `operator` functions.
 
+use std::assert_matches;
+
 use diesel::sql_query;
 use diesel_async::{RunQueryDsl, SimpleAsyncConnection};
 use diesel_named_lock::{
@@ -89,13 +91,13 @@ async fn break_lock_kills_the_holder_whose_section_is_then_lost() {
     let held_by = id(&mut holding).await;
     let section = holding.with_named_lock(&name, AMPLE_TIME, async |holding| {
         let own = break_lock(holding, &name).await;
-        assert!(matches!(own, Err(OperatorError::HeldHere { .. })), "{own:?}");
+        assert_matches!(own, Err(OperatorError::HeldHere { .. }));
         let killed = break_lock(&mut conn, &name).await.unwrap().expect("a holder");
         assert_eq!(killed.connection_id.get(), held_by);
         Ok::<_, NamedLockError>(())
     });
     let lost = section.await;
-    assert!(matches!(lost, Err(NamedLockError::Lost { .. })), "{lost:?}");
+    assert_matches!(lost, Err(NamedLockError::Lost { .. }));
     assert_free_soon(name.as_str());
 }
 
@@ -110,7 +112,7 @@ async fn on_galera_break_lock_is_refused_inside_a_transaction() {
     let mut conn = connect_to(shared_node().tcp_url()).await;
     conn.batch_execute(&format!("BEGIN; {}", table.insert())).await.unwrap();
     let refused = break_lock(&mut conn, &name).await;
-    assert!(matches!(refused, Err(OperatorError::InTransaction { .. })), "{refused:?}");
+    assert_matches!(refused, Err(OperatorError::InTransaction { .. }));
     conn.batch_execute("ROLLBACK").await.unwrap();
     assert_eq!(table.stored(), 0);
 }
@@ -136,10 +138,7 @@ async fn a_missing_privilege_returns_denied_with_a_grant_statement() {
     let responses = [named_locks(&mut denied).await.err(), break_lock(&mut denied, &name).await.err()];
     sql_query(format!("DROP USER {user}@'%'")).execute(&mut conn).await.unwrap();
     for response in responses {
-        assert!(
-            matches!(&response, Some(OperatorError::Denied { grant, .. }) if grant.contains(&user)),
-            "{response:?}"
-        );
+        assert_matches!(&response, Some(OperatorError::Denied { grant, .. }) if grant.contains(&user));
     }
     assert_eq!(holder(&mut conn, &name).await.unwrap().unwrap().connection_id.get(), elsewhere.id);
 }
@@ -169,7 +168,7 @@ async fn dropping_named_locks_at_any_await_marks_the_connection_as_broken() {
             section.unwrap();
             break;
         }
-        assert!(matches!(section, Err(NamedLockError::Broken { .. })), "{section:?}");
+        assert_matches!(section, Err(NamedLockError::Broken { .. }));
         dropped += 1;
     }
     assert!(dropped >= 3, "a list takes three statements at least, and was dropped {dropped} times");

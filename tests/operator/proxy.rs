@@ -3,6 +3,7 @@
 //! The proxy can only execute the statement that was prepared last, so the client's statement cache must be disabled.
 
 use std::{
+    assert_matches,
     io::{self, Read, Write},
     net::{Shutdown, TcpListener, TcpStream},
     thread,
@@ -114,7 +115,7 @@ fn a_proxy_that_switches_sessions_between_statements_is_reported_as_a_danger() {
 fn a_permit_that_a_proxy_acquires_in_another_session_does_not_stay_held() {
     let (name, mut conn) = (unique_name("elsewhere"), connect_through([server(); 2], |sql| sql.contains("SLEEP(")));
     let refused = Permits::new(&name, 2).unwrap().permits(2).unwrap().run(&mut conn, |_| Ok::<_, NamedLockError>(()));
-    assert!(matches!(refused, Err(NamedLockError::Broken { .. })), "{refused:?}");
+    assert_matches!(refused, Err(NamedLockError::Broken { .. }));
     ["1", "2", "wait"].iter().for_each(|slot| assert_free_soon(&format!("{name}:permit#{slot}")));
 }
 

@@ -1,6 +1,7 @@
 //! Tests locks and server reports behind MySQL Router.
 
 use std::{
+    assert_matches,
     collections::HashSet,
     sync::atomic::{AtomicU32, Ordering},
     thread,
@@ -41,9 +42,9 @@ fn behind_mysql_router_an_expired_fractional_timeout_returns_broken_and_whole_se
     // The crate first tries to acquire without waiting. If the timeout expired during that attempt, no statement would
     // fail, so the timeout must be long.
     let outcome = wait(Duration::from_millis(10_300));
-    assert!(matches!(outcome, Err(NamedLockError::Broken { .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::Broken { .. }));
     let outcome = wait(Duration::from_secs(1));
-    assert!(matches!(outcome, Err(NamedLockError::Timeout { .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::Timeout { .. }));
 }
 
 /// Router pins a session to a client as soon as the client prepares a statement.

@@ -1,6 +1,7 @@
 //! Tests how many sections can hold permits at once, and when a permit becomes free again.
 
 use std::{
+    assert_matches,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::atomic::{AtomicU32, Ordering},
     thread,
@@ -63,10 +64,10 @@ fn a_permit_is_free_after_an_error_an_open_transaction_or_a_panic() {
     let permit = permits(&name, 1).permit().no_wait();
     let mut conn = pool.get().unwrap();
     let outcome: Outcome<()> = permit.run(&mut conn, |_| Err(diesel::result::Error::NotFound.into()));
-    assert!(matches!(outcome, Err(NamedLockError::Database(_))), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::Database(_)));
     assert_all_free(&name, 1);
     let outcome: Outcome<()> = permit.run(&mut conn, |conn| Ok(begin(conn)?));
-    assert!(matches!(outcome, Err(NamedLockError::TransactionLeftOpen { .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::TransactionLeftOpen { .. }));
     assert_all_free(&name, 1);
     let panicked = catch_unwind(AssertUnwindSafe(|| {
         permit.run(&mut conn, |_| -> Outcome<()> { panic_on_purpose() }).unwrap();

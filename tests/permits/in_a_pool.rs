@@ -1,6 +1,7 @@
 //! Tests permits and shared locks that are acquired through a `NamedLockPool`.
 
 use std::{
+    assert_matches,
     sync::{
         Arc, Barrier, Mutex,
         atomic::{AtomicU32, Ordering},
@@ -137,7 +138,7 @@ fn shared_sections_run_concurrently_and_a_waiting_writer_runs_before_a_later_rea
     assert_eq!(order.into_inner().unwrap(), ["writer", "reader"]);
     let outcome: Outcome<Outcome<()>> = locks.run(&lock.exclusive(), |_| Ok(locks.run(&lock.exclusive(), |_| Ok(()))));
     let nested = outcome.unwrap();
-    assert!(matches!(nested, Err(NamedLockError::AlreadyHeld { .. })), "{nested:?}");
+    assert_matches!(nested, Err(NamedLockError::AlreadyHeld { .. }));
 }
 
 /// Counts events in a single number: a `WaitedEvent` adds 1, and a `HeldEvent` adds 100.

@@ -1,6 +1,8 @@
 //! Tests sections with permits whose statements are interrupted by `KILL QUERY`. Nothing may stay held, and the session
 //! must survive unless the retries run out.
 
+use std::assert_matches;
+
 use diesel::prelude::*;
 use diesel_named_lock::{NamedLock, NamedLockError, permits::SharedLock};
 
@@ -27,7 +29,7 @@ fn kill_query_during_a_wait_returns_interrupted_and_keeps_the_session() {
         });
         let own = waiting.id;
         let (outcome, mut conn) = waiting.outcome();
-        assert!(matches!(outcome, Err(NamedLockError::Interrupted { .. })), "{outcome:?}");
+        assert_matches!(outcome, Err(NamedLockError::Interrupted { .. }));
         assert_eq!(id(&mut conn), own);
         assert_ne!(holder(&turnstile(&name)), Some(own));
     }
@@ -80,7 +82,7 @@ fn a_session_is_killed_if_the_query_for_its_slots_keeps_failing() {
         let mut outer = lock.shared().acquire(DbConnection::establish(proxy.url()).unwrap()).unwrap();
         proxy.interrupt(ATTEMPTS, sql);
         let refused = inner.run(&mut *outer, |_| Outcome::Ok(()));
-        assert!(matches!(refused, Err(NamedLockError::Broken { .. })), "{sql}: {refused:?}");
+        assert_matches!(refused, Err(NamedLockError::Broken { .. }), "{sql}");
         wait_until("the session to be gone", || !is_alive(outer.connection_id().get()));
     }
 }

@@ -1,5 +1,7 @@
 //! Tests the validation of names and numbers of permits, which needs no server.
 
+use std::assert_matches;
+
 use diesel_named_lock::{
     LockName, NamedLockError,
     permits::{InvalidPermits, Permits, SharedLock},
@@ -50,7 +52,7 @@ fn a_name_is_limited_to_52_characters_to_leave_room_for_the_suffix() {
             InvalidPermits::NameTooLong { name, chars: 53, .. } => assert_eq!(name.as_str(), too_long),
             other => panic!("{other:?}"),
         }
-        assert!(matches!(SharedLock::new(&*too_long), Err(NamedLockError::InvalidPermits(_))));
+        assert_matches!(SharedLock::new(&*too_long), Err(NamedLockError::InvalidPermits(_)));
     }
 }
 

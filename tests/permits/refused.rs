@@ -1,5 +1,7 @@
 //! Tests that a section is refused if it would be unsafe or would wait forever.
 
+use std::assert_matches;
+
 use diesel::{connection::SimpleConnection, prelude::*};
 use diesel_named_lock::{ConnectionId, NamedLockError, permits::SharedLock};
 
@@ -37,7 +39,7 @@ fn nesting_shared_or_exclusive_sections_of_one_lock_is_refused() {
     ] {
         let outcome: Outcome<Outcome<()>> = outer.run(&mut conn, |conn| Ok(inner.run(conn, |_| Ok(()))));
         let inner = outcome.unwrap();
-        assert!(matches!(inner, Err(NamedLockError::AlreadyHeld { .. })), "{inner:?}");
+        assert_matches!(inner, Err(NamedLockError::AlreadyHeld { .. }));
     }
 }
 
@@ -51,12 +53,12 @@ fn an_upgrade_is_refused_without_waiting_for_other_readers_or_writers() {
     let outcome: Outcome<()> = lock.shared().run(&mut conn, |conn| {
         for upgrade in [lock.exclusive(), lock.exclusive().reentrant()] {
             let refused = upgrade.timeout(LONG).run(conn, |_| Outcome::Ok(()));
-            assert!(matches!(refused, Err(NamedLockError::AlreadyHeld { .. })), "beside a reader: {refused:?}");
+            assert_matches!(refused, Err(NamedLockError::AlreadyHeld { .. }), "beside a reader");
             assert_free(&turnstile);
         }
         let writer = start_as_head(lock.exclusive().timeout(LONG), &turnstile);
         let refused = lock.exclusive().timeout(LONG).run(conn, |_| Outcome::Ok(()));
-        assert!(matches!(refused, Err(NamedLockError::AlreadyHeld { .. })), "behind a writer: {refused:?}");
+        assert_matches!(refused, Err(NamedLockError::AlreadyHeld { .. }), "behind a writer");
         assert_eq!(holder(&turnstile), Some(writer.id));
         kill(writer.id);
         writer.outcome().0.unwrap_err();
@@ -70,7 +72,7 @@ fn an_upgrade_is_refused_without_waiting_for_other_readers_or_writers() {
 fn a_section_inside_a_transaction_is_refused() {
     let (mut conn, name) = (connect(), unique_name("transaction"));
     let outcome: Outcome<()> = conn.transaction(|conn| permits(&name, 2).permit().run(conn, |_| Ok(())));
-    assert!(matches!(outcome, Err(NamedLockError::OpenTransaction { .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::OpenTransaction { .. }));
     assert_all_free(&name, 2);
 }
 

@@ -1,6 +1,7 @@
 //! Tests `SharedLock`, which is held either by several readers or by one writer.
 
 use std::{
+    assert_matches,
     sync::atomic::{AtomicI32, AtomicU32, Ordering},
     thread,
     time::Duration,
@@ -125,7 +126,7 @@ fn a_killed_exclusive_section_frees_all_of_its_locks_and_is_lost() {
     assert_free_soon(&shared_turnstile(&name));
     let reader = hold(lock(&name).shared());
     let lost = writer.end();
-    assert!(matches!(lost, Err(NamedLockError::Lost { .. })), "{lost:?}");
+    assert_matches!(lost, Err(NamedLockError::Lost { .. }));
     reader.end().unwrap();
     // Wait for the killed session to end, because the server releases its locks one by one.
     wait_until("the killed session to be gone", || !is_alive(killed));
@@ -140,7 +141,7 @@ fn an_exclusive_guard_detects_the_loss_of_a_single_slot() {
     testkit::common::release_lock(&mut *guard, &format!("{name}:shared#64"));
     assert!(!guard.still_holds().unwrap());
     let error = guard.release().map(drop).unwrap_err().error;
-    assert!(matches!(&error, NamedLockError::Lost { name: lost, .. } if lost.as_str().ends_with("#64")), "{error:?}");
+    assert_matches!(&error, NamedLockError::Lost { name: lost, .. } if lost.as_str().ends_with("#64"));
     assert_all_free(&name);
 }
 

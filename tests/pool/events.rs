@@ -2,6 +2,7 @@
 
 use std::{
     any::Any,
+    assert_matches,
     sync::{
         Arc,
         atomic::{AtomicU32, Ordering::SeqCst},
@@ -57,7 +58,7 @@ impl HandleLockEvent for Handler {
     }
 
     fn handle_lost(&self, event: LostEvent<'_>) {
-        assert!(matches!(event.error, NamedLockError::Lost { .. }), "{:?}", event.error);
+        assert_matches!(event.error, NamedLockError::Lost { .. });
         self.0.record("lost".into());
     }
 }

@@ -2,7 +2,7 @@
 //! response from the server then confirms several hand-offs together.
 
 use std::{
-    panic,
+    assert_matches, panic,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
@@ -79,8 +79,8 @@ fn a_lost_session_is_also_reported_to_an_earlier_unconfirmed_section() {
             kill(own);
             wait_until("the killed session to be gone", || !is_alive(own));
         });
-        assert!(matches!(last, Ok(Err(NamedLockError::Lost { .. }))), "{last:?}");
-        assert!(matches!(quick, Ok(()) | Err(NamedLockError::Lost { .. })), "{quick:?}");
+        assert_matches!(last, Ok(Err(NamedLockError::Lost { .. })));
+        assert_matches!(quick, Ok(()) | Err(NamedLockError::Lost { .. }));
         assert_free(name.as_str());
         quick.is_err()
     });
@@ -199,7 +199,7 @@ fn a_raw_transaction_left_open_before_a_guard_fails_the_section_but_not_the_guar
         conn.batch_execute("BEGIN").unwrap();
         Ok(())
     });
-    assert!(matches!(quick, Err(NamedLockError::TransactionLeftOpen { .. })), "{quick:?}");
+    assert_matches!(quick, Err(NamedLockError::TransactionLeftOpen { .. }));
     guard.release().unwrap();
 }
 
@@ -210,7 +210,7 @@ fn a_guard_is_not_handed_a_lock_that_is_lost() {
         killer.batch_execute(&format!("KILL {}", id(conn))).unwrap();
         Ok(())
     });
-    assert!(matches!(quick, Err(NamedLockError::Lost { .. })), "{quick:?}");
+    assert_matches!(quick, Err(NamedLockError::Lost { .. }));
     assert!(guard.still_holds().unwrap());
     guard.release().unwrap();
 }
@@ -223,7 +223,7 @@ fn a_section_that_lost_its_session_does_not_wait_for_a_long_section_behind_it() 
             killer.batch_execute(&format!("KILL {}", id(conn))).unwrap();
             wait_until("the section before to return", || quick_section.returned.load(SeqCst));
         });
-        assert!(matches!(last, Ok(Err(NamedLockError::Lost { .. }))), "{last:?}");
+        assert_matches!(last, Ok(Err(NamedLockError::Lost { .. })));
         quick.is_err()
     });
 }

@@ -1,7 +1,7 @@
 //! Tests the guards of a `NamedLockPool`, which hold a lock until they are released or dropped.
 
 use std::{
-    mem,
+    assert_matches, mem,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
     thread,
@@ -220,7 +220,7 @@ fn a_lost_lock_is_reported_at_the_release_and_the_next_thread_gets_another_sessi
         kill(own);
         wait_until("the killed session to be gone", || !is_alive(own));
         let lost = guard.release();
-        assert!(matches!(lost, Err(NamedLockError::Lost { .. })), "{lost:?}");
+        assert_matches!(lost, Err(NamedLockError::Lost { .. }));
         assert_ne!(next.join().unwrap().unwrap(), own);
     });
     let mut event_log = event_log.all();
@@ -264,7 +264,7 @@ fn a_watched_guard_hands_off_its_lock_when_dropped_and_detects_a_killed_session(
     kill(watched.connection_id().get());
     assert!(watched.lost(AMPLE_TIME));
     let lost = watched.into_guard().release();
-    assert!(matches!(lost, Err(NamedLockError::Lost { .. })), "{lost:?}");
+    assert_matches!(lost, Err(NamedLockError::Lost { .. }));
     assert_free_soon(name.as_str());
 }
 

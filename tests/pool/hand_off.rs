@@ -1,6 +1,7 @@
 //! Tests the hand-off, in which a held lock and its connection pass directly to the next waiting thread.
 
 use std::{
+    assert_matches,
     sync::{Arc, mpsc},
     thread,
     time::Duration,
@@ -84,7 +85,7 @@ fn the_lock_is_released_if_the_only_waiter_has_timed_out() {
     let outcome: Outcome<()> = locks.with_named_lock(&name, AMPLE_TIME, |_| {
         let times_out = || locks.with_named_lock(&name, Duration::from_millis(20), |_| Outcome::Ok(()));
         let left = std::thread::scope(|scope| scope.spawn(times_out).join().unwrap());
-        assert!(matches!(left, Err(NamedLockError::Timeout { .. })), "{left:?}");
+        assert_matches!(left, Err(NamedLockError::Timeout { .. }));
         Ok(())
     });
     outcome.unwrap();
@@ -127,7 +128,7 @@ fn with_group_confirmation_a_failed_closure_does_not_hand_off_a_killed_session()
         let dies = scope.spawn(dies);
         let session = has_entered.recv_timeout(AMPLE_TIME).expect("the first one gets in");
         let next = scope.spawn(|| locks.with_named_lock(&name, AMPLE_TIME, |conn| Outcome::Ok(id(conn))));
-        assert!(matches!(dies.join().unwrap(), Err(NamedLockError::Database(_))));
+        assert_matches!(dies.join().unwrap(), Err(NamedLockError::Database(_)));
         assert_ne!(next.join().unwrap().unwrap(), session, "the next one starts afresh");
     });
     assert_free(name.as_str());
@@ -151,7 +152,7 @@ fn with_group_confirmation_the_section_method_reports_a_killed_session_only_to_i
         let section = scope.spawn(section);
         has_entered.recv_timeout(AMPLE_TIME).expect("the first one gets in");
         let next = scope.spawn(|| locks.run(&lock, |_| Outcome::Ok(())));
-        assert!(matches!(section.join().unwrap().unwrap().error, Some(NamedLockError::Lost { .. })));
+        assert_matches!(section.join().unwrap().unwrap().error, Some(NamedLockError::Lost { .. }));
         next.join().unwrap().unwrap();
     });
 }
@@ -160,8 +161,8 @@ fn with_group_confirmation_the_section_method_reports_a_killed_session_only_to_i
 fn a_transaction_left_open_is_not_handed_off() {
     let (locks, name) = (with_group_confirmation(pool(2)), lock_name("open_grouped"));
     let (first, others) = run_queued(&locks, &name, 1, |conn| begin(conn).unwrap(), |conn, _| begin(conn).is_ok());
-    assert!(matches!(first, Err(NamedLockError::TransactionLeftOpen { .. })), "{first:?}");
-    assert!(matches!(others[0], Err(NamedLockError::TransactionLeftOpen { depth: Some(1), .. })), "{:?}", others[0]);
+    assert_matches!(first, Err(NamedLockError::TransactionLeftOpen { .. }));
+    assert_matches!(others[0], Err(NamedLockError::TransactionLeftOpen { depth: Some(1), .. }));
     assert_free(name.as_str());
 }
 
@@ -178,7 +179,7 @@ fn a_session_killed_after_a_hand_off_fails_only_its_current_section() {
     });
     let first = first.unwrap();
     assert_eq!(others[0].as_ref().ok(), Some(&first));
-    assert!(matches!(others[1], Err(NamedLockError::Lost { .. })), "{:?}", others[1]);
+    assert_matches!(others[1], Err(NamedLockError::Lost { .. }));
     assert!(others[2].as_ref().is_ok_and(|&session| session != first), "{:?}", others[2]);
     assert_free(name.as_str());
 }

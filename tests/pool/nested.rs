@@ -1,6 +1,7 @@
 //! Tests sections that are nested inside a section of a `NamedLockPool`.
 
 use std::{
+    assert_matches,
     sync::atomic::{AtomicU32, Ordering::SeqCst},
     thread,
     time::Instant,
@@ -18,7 +19,7 @@ fn a_thread_that_would_wait_for_itself_is_refused_at_once() {
     let outcome: Outcome<()> = locks.with_named_lock(&name, AMPLE_TIME, |_| {
         let start = Instant::now();
         let inner = locks.with_named_lock(&name, AMPLE_TIME, |_| Outcome::Ok(()));
-        assert!(matches!(inner, Err(NamedLockError::AlreadyHeld { connection_id: None, .. })), "{inner:?}");
+        assert_matches!(inner, Err(NamedLockError::AlreadyHeld { connection_id: None, .. }));
         assert!(start.elapsed() < AMPLE_TIME / 2, "{:?}", start.elapsed());
         let message = inner.unwrap_err().to_string();
         assert!(message.contains("by this thread") && message.contains("reentrant()"), "{message}");
@@ -34,10 +35,7 @@ fn a_nested_section_over_the_same_lock_and_connection_is_refused_unless_it_is_re
     let outcome: Outcome<()> = locks.with_named_lock(&name, AMPLE_TIME, |conn| {
         let own = id(conn);
         let inner = conn.with_named_lock(&name, AMPLE_TIME, |_| Outcome::Ok(()));
-        assert!(
-            matches!(inner, Err(NamedLockError::AlreadyHeld { connection_id: Some(id), .. }) if id == own),
-            "{inner:?}"
-        );
+        assert_matches!(inner, Err(NamedLockError::AlreadyHeld { connection_id: Some(id), .. }) if id == own);
         NamedLock::new(&name)?.reentrant().run(conn, |_| Ok(()))
     });
     outcome.unwrap();

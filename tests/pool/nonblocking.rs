@@ -1,6 +1,7 @@
 //! Tests the async `NamedLockPool`. Each test runs once on bb8 and once on deadpool.
 
 use std::{
+    assert_matches,
     pin::pin,
     sync::{
         Arc,
@@ -323,7 +324,7 @@ async fn hand_off_between_guards<P: ConnectionPool<Db>>(pool: P) {
     let next = tokio::time::timeout(AMPLE_TIME, next).await.expect("the hand-off wakes it").unwrap();
     assert_eq!(next.connection_id(), session);
     assert_eq!(events.handed_off.load(Ordering::Relaxed), 1);
-    assert!(matches!(events.waited.lock().unwrap()[..], [[_, true], [true, false]]), "{events:?}");
+    assert_matches!(events.waited.lock().unwrap()[..], [[_, true], [true, false]], "{events:?}");
     drop(next);
     assert_free_soon(&name);
     run_empty_section(locks, name).await;
@@ -368,7 +369,7 @@ async fn exhaust_the_pool<P: ConnectionPool<Db>>(pool: P) {
     let (name, locks) = (unique_name("exhausted"), NamedLockPool::new(pool));
     let taken = locks.pool().get().await.unwrap();
     let refused = locks.with_named_lock(&*name, EXPIRING_TIMEOUT, async |_| Ok::<_, NamedLockError>(())).await;
-    assert!(matches!(refused, Err(NamedLockError::NoConnection { .. })), "{refused:?}");
+    assert_matches!(refused, Err(NamedLockError::NoConnection { .. }));
     drop(taken);
     run_empty_section(locks, name).await;
 }
@@ -381,6 +382,6 @@ async fn take_a_turn_after_the_deadline<P: ConnectionPool<Db>>(pool: P) {
     guard.release().await.unwrap();
     tokio::time::sleep(EXPIRING_TIMEOUT).await;
     let late = late.await;
-    assert!(matches!(late, Err(NamedLockError::Timeout { .. })), "{late:?}");
+    assert_matches!(late, Err(NamedLockError::Timeout { .. }));
     run_empty_section(locks.clone(), name.clone()).await;
 }

@@ -1,6 +1,6 @@
 //! Tests that a section replaces a dead pooled connection without returning an error to its caller.
 
-use std::{thread, time::Instant};
+use std::{assert_matches, thread, time::Instant};
 
 use diesel::{
     RunQueryDsl,
@@ -98,7 +98,7 @@ fn if_every_connection_is_dead_a_section_tries_the_pool_size_plus_one_and_logs_e
     let locks = NamedLockPool::new(builder.connection_timeout(PATIENCE).build_unchecked(Manager::new(server().url())));
     let entries = logged(|| {
         let outcome = locks.with_named_lock(lock_name("all_dead"), PATIENCE, |_| Outcome::Ok(()));
-        assert!(matches!(outcome, Err(NamedLockError::Broken { .. })), "{outcome:?}");
+        assert_matches!(outcome, Err(NamedLockError::Broken { .. }));
     });
     assert_eq!(entries.iter().filter(|entry| entry.level == Level::Warn).count(), 3);
 }

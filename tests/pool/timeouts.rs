@@ -2,6 +2,7 @@
 //! time spent on each.
 
 use std::{
+    assert_matches,
     error::Error,
     thread,
     time::{Duration, Instant},
@@ -172,7 +173,7 @@ fn a_no_wait_section_still_waits_for_a_connection_until_the_timeout_of_the_pool(
     let locks = pool(SHORT);
     let _all = locks.pool().get_timeout(AMPLE_TIME).unwrap();
     let outcome: Outcome<Option<()>> = locks.try_with_named_lock(&name, |_| unreachable!("there is no connection"));
-    assert!(matches!(outcome, Err(NamedLockError::NoConnection { waited, .. }) if waited >= SHORT), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::NoConnection { waited, .. }) if waited >= SHORT);
     let locks = pool(AMPLE_TIME);
     let all = locks.pool().get().unwrap();
     let outcome = thread::scope(|scope| {
@@ -207,5 +208,5 @@ fn an_invalid_name_is_refused_before_the_checkout() {
     let locks = with_unlimited_hand_offs(1);
     let _all = locks.pool().get().unwrap();
     let outcome: Outcome<()> = locks.with_named_lock("", AMPLE_TIME, |_| unreachable!("no name"));
-    assert!(matches!(outcome, Err(NamedLockError::InvalidName(_))), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::InvalidName(_)));
 }

@@ -1,6 +1,7 @@
 //! Tests that, however a section ends, the next thread really holds the lock and gets a clean connection.
 
 use std::{
+    assert_matches,
     sync::{
         atomic::{AtomicU64, Ordering},
         mpsc,
@@ -47,7 +48,7 @@ fn after_a_killed_session_the_next_thread_gets_another_session() {
         kill(own);
         wait_until("the killed session to be gone", || !is_alive(own));
     });
-    assert!(matches!(outcome, Err(NamedLockError::Lost { .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::Lost { .. }));
     assert!(!same_session);
 }
 
@@ -56,7 +57,7 @@ fn after_a_release_with_raw_sql_the_next_thread_acquires_the_lock_again() {
     let (outcome, _) = run_before_a_waiter("by_hand", |conn, name| {
         assert_eq!(release_lock(conn, name.as_str()), Some(1));
     });
-    assert!(matches!(outcome, Err(NamedLockError::Lost { source: None, .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::Lost { source: None, .. }));
 }
 
 /// The extra `GET_LOCK` raises the server's count for the lock to 2, so the last section must release the lock twice.
@@ -77,7 +78,7 @@ fn a_transaction_left_open_is_rolled_back_before_the_next_section() {
         begin(conn).unwrap();
         sql_query(format!("INSERT INTO {table} VALUES (1)")).execute(conn).unwrap();
     });
-    assert!(matches!(outcome, Err(NamedLockError::TransactionLeftOpen { depth: Some(1), .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::TransactionLeftOpen { depth: Some(1), .. }));
     assert_eq!(number(&mut connect(), &format!("SELECT COUNT(*) AS number FROM {table}")), Some(0));
     sql_query(format!("DROP TABLE {table}")).execute(&mut connect()).unwrap();
 }
@@ -85,7 +86,7 @@ fn a_transaction_left_open_is_rolled_back_before_the_next_section() {
 #[test]
 fn after_a_swapped_connection_the_next_thread_gets_another_session() {
     let (outcome, same_session) = run_before_a_waiter("swapped", |conn, _| **conn = connect());
-    assert!(matches!(outcome, Err(NamedLockError::ConnectionSwapped { .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(NamedLockError::ConnectionSwapped { .. }));
     assert!(!same_session);
 }
 
@@ -218,7 +219,7 @@ fn an_error_of_the_closure_is_returned_and_the_lock_is_handed_off() {
         let session = has_entered.recv_timeout(AMPLE_TIME).expect("the first one gets in");
         let next = scope.spawn(|| locks.with_named_lock(&name, AMPLE_TIME, |conn| Outcome::Ok(id(conn))));
         let outcome = fails.join().unwrap();
-        assert!(matches!(outcome, Err(NamedLockError::Database(_))), "{outcome:?}");
+        assert_matches!(outcome, Err(NamedLockError::Database(_)));
         assert_eq!(next.join().unwrap().unwrap(), session, "the same session");
     });
     assert_free(name.as_str());

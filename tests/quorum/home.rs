@@ -1,7 +1,7 @@
 //! Tests how a quorum chooses and monitors the *home*, the node whose connection the closure uses.
 
 use std::{
-    thread,
+    assert_matches, thread,
     time::{Duration, Instant},
 };
 
@@ -139,7 +139,7 @@ fn a_guard_does_not_continue_a_transaction_whose_session_is_gone() {
             assert!(!error.is_transient() && error.to_string().contains("repeat the whole transaction"), "{error}");
         }
         let released = guard.release();
-        assert!(matches!(released, Err(QuorumError::Lock(NamedLockError::TransactionLeftOpen { .. }))), "{released:?}");
+        assert_matches!(released, Err(QuorumError::Lock(NamedLockError::TransactionLeftOpen { .. })));
         let repeated =
             quorum.acquire(&lock).unwrap().with_conn(|conn| conn.transaction(|conn| conn.batch_execute("DO 1")));
         repeated.unwrap().unwrap();
@@ -218,7 +218,7 @@ fn a_home_that_is_unreachable_for_the_idle_limit_frees_the_other_nodes() {
         signal(&servers[0], Signal::CONT);
         next.expect("the other two nodes are a majority");
         let hung = hung.join().unwrap();
-        assert!(matches!(hung, Err(QuorumError::Lost { .. })), "{hung:?}");
+        assert_matches!(hung, Err(QuorumError::Lost { .. }));
     });
     assert_free(&servers, &name);
 }
@@ -299,7 +299,7 @@ fn a_raw_transaction_that_the_closure_leaves_open_is_rolled_back_and_fails_the_s
             conn.set_instrumentation(before_statement(1, "ROLLBACK", || thread::sleep(Duration::from_millis(200))));
             Outcome::Ok(())
         });
-        assert!(matches!(section, Err(QuorumError::Lock(NamedLockError::TransactionLeftOpen { .. }))), "{section:?}");
+        assert_matches!(section, Err(QuorumError::Lock(NamedLockError::TransactionLeftOpen { .. })));
         assert_eq!(table.stored(), 0);
     }
 }

@@ -1,7 +1,7 @@
 //! Tests how nodes leave and rejoin the majority while a guard holds its lock.
 
 use std::{
-    thread,
+    assert_matches, thread,
     time::{Duration, Instant},
 };
 
@@ -49,7 +49,7 @@ fn a_guard_notices_killed_sessions_and_survives_one_of_three_but_not_two() {
     let lost = guard.release().expect_err("one of three");
     assert_eq!(*node_state(&lost, "b"), NodeState::Confirmed, "{lost}");
     for error in [refused, lost] {
-        assert!(matches!(error, QuorumError::Lost { .. }), "{error}");
+        assert_matches!(error, QuorumError::Lost { .. });
         for node in ["a", "c"] {
             assert_node_failed(&error, node, "lost before the end: ");
         }

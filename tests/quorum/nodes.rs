@@ -1,7 +1,7 @@
 //! Tests sections with nodes that refuse connections, go silent, crash, restart, change their server or are read-only.
 
 use std::{
-    thread,
+    assert_matches, thread,
     time::{Duration, Instant},
 };
 
@@ -60,7 +60,7 @@ fn two_nodes_that_refuse_connections_cause_a_no_majority_error_without_a_lock_re
     let reports_refusals = |quorum: &TestQuorum| {
         let outcome = quorum.run(&lock(&name).timeout(Duration::from_secs(1)), |_| Outcome::Ok(()));
         let error = outcome.expect_err("no majority");
-        assert!(matches!(error, QuorumError::NoMajority { needed: 2, .. }), "{error}");
+        assert_matches!(error, QuorumError::NoMajority { needed: 2, .. });
         assert!(error.is_transient() && !error.work_ran());
         assert_eq!(proxy.interrupted(), 0, "the lock was requested without a majority: {error}");
         let has_refused =
@@ -254,7 +254,7 @@ fn the_home_is_the_first_writable_node_unless_a_home_is_configured() {
     let (quorum, waiting) =
         (builder().required_home("c").build().unwrap(), unheld_lock().timeout(Duration::from_secs(2)));
     let error = quorum.run(&waiting, |_| Outcome::Ok(())).expect_err("no home");
-    assert!(matches!(error, QuorumError::NoMajority { .. }), "{error}");
+    assert_matches!(error, QuorumError::NoMajority { .. });
 }
 
 #[test]
@@ -271,9 +271,10 @@ fn a_section_survives_the_crash_of_one_node_but_not_of_two() {
         Outcome::Ok(())
     });
     let lost = two.expect_err("one of three");
-    assert!(matches!(lost, QuorumError::Lost { .. }) && lost.work_ran() && !lost.is_transient(), "{lost}");
+    assert_matches!(lost, QuorumError::Lost { .. });
+    assert!(lost.work_ran() && !lost.is_transient(), "{lost}");
     assert_eq!(*node_state(&lost, "a"), NodeState::Confirmed, "{lost}");
-    assert!(matches!(node_state(&lost, "b"), NodeState::Failed(_)), "{lost}");
+    assert_matches!(node_state(&lost, "b"), NodeState::Failed(_), "{lost}");
 
     servers[1].start_again().unwrap();
     servers[2].start_again().unwrap();

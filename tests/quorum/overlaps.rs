@@ -1,6 +1,6 @@
 //! Tests what protects the data when a section loses its majority, but its session on the home stays alive.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use diesel::connection::SimpleConnection;
 use diesel_named_lock::quorum::QuorumError;
@@ -32,7 +32,7 @@ pub fn run_without_majority(
         work(conn);
         Outcome::Ok(())
     });
-    assert!(matches!(outcome, Err(QuorumError::Lost { .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(QuorumError::Lost { .. }));
     assert_free(servers, name);
 }
 
@@ -57,6 +57,6 @@ fn with_a_required_home_the_next_section_does_not_run_while_the_session_on_the_h
     let name = unique_name("no_late_write");
     run_without_majority(servers(), &quorum(), &name, |_| {
         let next = quorum().run(&lock(&name).no_wait(), |_| Outcome::Ok(()));
-        assert!(matches!(next, Err(QuorumError::Timeout { .. })), "{next:?}");
+        assert_matches!(next, Err(QuorumError::Timeout { .. }));
     });
 }

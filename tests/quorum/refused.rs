@@ -1,7 +1,7 @@
 //! Tests that invalid quorum settings and unsupported locks are refused. The quorum refuses them before any I/O, so
 //! these tests need no server.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use diesel_named_lock::{
     NamedLock, NamedLockError,
@@ -66,7 +66,7 @@ fn multi_name_locks_permits_shared_locks_and_reentrant_locks_are_refused() {
     ];
     for lock in locks {
         let refused = quorum.run(&lock, |_| Ok::<_, QuorumError>(())).expect_err("refused");
-        assert!(matches!(refused, QuorumError::Invalid(InvalidQuorum::UnsupportedLock(_))), "{refused}");
+        assert_matches!(refused, QuorumError::Invalid(InvalidQuorum::UnsupportedLock(_)));
         assert!(!refused.work_ran() && !refused.is_transient());
     }
 }
@@ -76,5 +76,5 @@ fn an_idle_limit_below_one_second_is_refused() {
     let quorum = builder_with_nodes(&["a", "b", "c"]).build().unwrap();
     let lock = NamedLock::new("short").unwrap().idle_limit(Duration::from_millis(900));
     let refused = quorum.acquire(&lock).expect_err("refused");
-    assert!(matches!(refused, QuorumError::Lock(NamedLockError::InvalidIdleLimit(_))), "{refused}");
+    assert_matches!(refused, QuorumError::Lock(NamedLockError::InvalidIdleLimit(_)));
 }

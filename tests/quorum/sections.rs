@@ -1,6 +1,7 @@
 //! Tests `run`, `try_run` and `acquire` on a quorum whose three servers stay up.
 
 use std::{
+    assert_matches,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::atomic::{AtomicU32, Ordering},
     thread,
@@ -52,7 +53,7 @@ fn the_closures_error_is_returned_and_the_lock_is_released() {
         sql_query("SELECT * FROM no_such_table").execute(conn)?;
         Ok(())
     });
-    assert!(matches!(outcome, Err(QuorumError::Lock(NamedLockError::Database(_)))), "{outcome:?}");
+    assert_matches!(outcome, Err(QuorumError::Lock(NamedLockError::Database(_))));
     assert_free(servers(), &name);
 }
 
@@ -104,7 +105,7 @@ fn a_transaction_that_is_left_open_is_rolled_back_before_any_node_is_released() 
             Ok(())
         });
         let left_open = outcome.expect_err("a transaction was left open");
-        assert!(matches!(left_open, QuorumError::Lock(NamedLockError::TransactionLeftOpen { .. })), "{left_open}");
+        assert_matches!(left_open, QuorumError::Lock(NamedLockError::TransactionLeftOpen { .. }));
         next.join().unwrap().expect("nothing is locked, and no row is there, once the third node is free");
     });
 }
@@ -181,7 +182,7 @@ fn a_nested_section_is_refused_for_the_same_lock_but_runs_for_another_lock() {
         quorum.run(&lock(&name), |_| Outcome::Ok(()))
     });
     let refused = inner.expect_err("it would wait for itself");
-    assert!(matches!(refused, QuorumError::Lock(NamedLockError::AlreadyHeld { .. })), "{refused}");
+    assert_matches!(refused, QuorumError::Lock(NamedLockError::AlreadyHeld { .. }));
 }
 
 #[test]
@@ -241,7 +242,7 @@ fn an_exhausted_pool_is_reported_and_its_node_is_not_marked_as_down() {
     wait_until("all nodes to be told as without a connection", || {
         let quorum = quorum_with_limit(ANSWER_WITHIN);
         let error = quorum.run(&second, |_| Outcome::Ok(())).expect_err("no connection");
-        assert!(matches!(error, QuorumError::NoMajority { .. }), "{error}");
+        assert_matches!(error, QuorumError::NoMajority { .. });
         let reports_full_pool =
             |node| matches!(node_state(&error, node), NodeState::Failed(why) if why.contains("make the pool larger"));
         reporting_quorum = NAMES.into_iter().all(reports_full_pool).then_some(quorum);
@@ -338,7 +339,7 @@ fn a_transaction_that_is_left_open_on_a_lost_home_is_reported() {
         Ok(())
     });
     let left_open = outcome.expect_err("nothing was committed");
-    assert!(matches!(left_open, QuorumError::Lock(NamedLockError::TransactionLeftOpen { .. })), "{left_open}");
+    assert_matches!(left_open, QuorumError::Lock(NamedLockError::TransactionLeftOpen { .. }));
     assert_free(servers(), &name);
 }
 

@@ -1,5 +1,7 @@
 //! Tests recovery from a switchover that leaves the old primary running in read-only mode, with its connections open.
 
+use std::assert_matches;
+
 use diesel::{Connection, connection::SimpleConnection};
 use diesel_named_lock::{
     NamedLock, NamedLockError, NamedLockExt, fence,
@@ -94,7 +96,7 @@ async fn a_pooled_connection_on_which_a_write_is_refused_as_read_only_is_replace
     for mut conn in [(); 10].map(|()| tokens.get().unwrap()) {
         let lock = NamedLock::new("token").unwrap().allow_read_only();
         let token = lock.run(&mut conn, |conn| Outcome::Ok(fence::next_token(conn, "token")));
-        assert!(matches!(token.expect("the lock is kept"), Err(fence::FenceError::NoToken { .. })));
+        assert_matches!(token.expect("the lock is kept"), Err(fence::FenceError::NoToken { .. }));
     }
     tokens.get().unwrap().with_named_lock("token", AMPLE_TIME, |conn| fence::next_token(conn, "token")).unwrap();
 
@@ -143,7 +145,8 @@ async fn a_plain_connection_works_again_when_its_server_is_writable_again() {
 #[track_caller]
 fn assert_refused<T: std::fmt::Debug>(outcome: Outcome<T>) {
     let error = outcome.unwrap_err();
-    assert!(matches!(error, NamedLockError::ReadOnly { .. }) && error.is_transient() && !error.work_ran(), "{error:?}");
+    assert_matches!(error, NamedLockError::ReadOnly { .. });
+    assert!(error.is_transient() && !error.work_ran(), "{error:?}");
 }
 
 #[tokio::test]

@@ -1,6 +1,7 @@
 //! Tests recovery from a failover after which existing connections get no responses, while new connections work.
 
 use std::{
+    assert_matches,
     sync::{Arc, Mutex},
     thread,
     time::{Duration, Instant},
@@ -33,7 +34,7 @@ async fn assert_broken_within(seconds: u32, call: impl AsyncFn(&mut AsyncDbConne
         time::pause();
         let outcome = timeout(seconds * SECOND + SECOND / 2, call(&mut conn)).await;
         time::resume();
-        assert!(matches!(outcome, Ok(Err(NamedLockError::Broken { .. }))), "warm: {is_warm}, {outcome:?}");
+        assert_matches!(outcome, Ok(Err(NamedLockError::Broken { .. })), "warm: {is_warm}");
     }
 }
 
@@ -155,7 +156,7 @@ fn a_thread_whose_checkout_hangs_loses_its_turn_and_never_starts_its_closure() {
     wait_until("the first to be overdue", || start.elapsed() > 4 * SECOND);
     proxy.resume();
     let first = first.recv_timeout(PATIENCE).unwrap();
-    assert!(matches!(first, Err(NamedLockError::NoConnection { .. })), "{first:?}");
+    assert_matches!(first, Err(NamedLockError::NoConnection { .. }));
     locks.with_named_lock(&name, AMPLE_TIME, |_| Outcome::Ok(())).unwrap();
 }
 
@@ -169,7 +170,7 @@ fn a_thread_whose_release_hangs_loses_its_turn() {
     let first = in_background(move || guard.release());
     let second = locks.acquire(&lock.timeout(with_margin(11))).unwrap();
     proxy.resume();
-    assert!(matches!(first.recv_timeout(PATIENCE).unwrap(), Err(NamedLockError::Lost { .. })));
+    assert_matches!(first.recv_timeout(PATIENCE).unwrap(), Err(NamedLockError::Lost { .. }));
     second.release().unwrap();
 }
 
@@ -209,7 +210,7 @@ fn a_thread_that_uses_wait_forever_is_not_overtaken() {
             wait_until("the first to queue", || locks.total_waiting() == 1);
             drop(guard);
             let second = locks.run(&a.clone().timeout(with_margin(11)), |_| Outcome::Ok(()));
-            assert!(matches!(second, Err(NamedLockError::Timeout { in_checkout: Duration::ZERO, .. })), "{second:?}");
+            assert_matches!(second, Err(NamedLockError::Timeout { in_checkout: Duration::ZERO, .. }));
         });
     };
     thread::scope(|scope| {
@@ -248,7 +249,7 @@ fn a_default_r2d2_pool_with_dead_connections_hangs_until_they_are_closed() {
     proxy.partition();
     let hung = [(); 10].map(|()| call(AMPLE_TIME));
     wait_until("all to be checked out", || locks.pool().state().idle_connections == 0);
-    assert!(matches!(call(SECOND).recv_timeout(PATIENCE).unwrap(), Err(NamedLockError::NoConnection { .. })));
+    assert_matches!(call(SECOND).recv_timeout(PATIENCE).unwrap(), Err(NamedLockError::NoConnection { .. }));
     assert!(hung.iter().all(|call| call.try_recv().is_err()));
     proxy.reset();
     hung.iter().for_each(|call| call.recv_timeout(PATIENCE).unwrap().unwrap());

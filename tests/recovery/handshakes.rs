@@ -1,9 +1,12 @@
 //! Tests that a `NamedLockPool` over deadpool finishes the handshakes that its callers have begun. A server blocks a
 //! host that leaves too many handshakes unfinished.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicUsize, Ordering::SeqCst},
+use std::{
+    assert_matches,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::SeqCst},
+    },
 };
 
 use diesel_async::pooled_connection::{AsyncDieselConnectionManager, ManagerConfig, deadpool::Pool};
@@ -66,7 +69,7 @@ async fn timed_out_and_cancelled_checkouts_abandon_no_handshake_and_leave_few_ta
     let frozen = Frozen::new();
     for _ in 0..20 {
         let timed_out = frozen.request(SECOND / 5).await;
-        assert!(matches!(timed_out, Err(NamedLockError::NoConnection { .. })), "{timed_out:?}");
+        assert_matches!(timed_out, Err(NamedLockError::NoConnection { .. }));
         timeout(SECOND / 5, frozen.request(NEVER)).await.unwrap_err();
     }
     yield_now().await;

@@ -4,7 +4,7 @@
 //! the server's host, and relays connections to the real server's Unix socket.
 
 use std::{
-    env, fs,
+    assert_matches, env, fs,
     io::{self, BufRead, BufReader, Read, Write},
     net::TcpListener,
     os::unix::net::UnixStream,
@@ -90,7 +90,7 @@ fn client() {
     let sends = in_background(move || idle.with_named_lock(unique_name("free"), SECOND, |_| Outcome::Ok(())));
     for call in [waits, sends] {
         let outcome = call.recv_timeout(with_margin(15));
-        assert!(matches!(outcome, Ok(Err(NamedLockError::Broken { .. }))), "{outcome:?}");
+        assert_matches!(outcome, Ok(Err(NamedLockError::Broken { .. })));
     }
     runtime.block_on(tokio::time::timeout(with_margin(0), with_keepalive)).unwrap().unwrap().unwrap_err();
     assert!(!without.is_finished());

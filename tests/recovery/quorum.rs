@@ -1,6 +1,7 @@
 //! Tests the recovery of a quorum that is set up as in its guide, while other callers use its pools for other locks.
 
 use std::{
+    assert_matches,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::{RwLock, mpsc},
     thread,
@@ -82,7 +83,7 @@ fn freeze_home<const RUNNING: usize, const LATER: usize>() {
         resume(&servers[0]);
         next.expect("the other two nodes are a majority");
         for outcome in hung.map(|section| section.join().unwrap()) {
-            assert!(matches!(outcome, Err(QuorumError::Lost { .. })), "{outcome:?}");
+            assert_matches!(outcome, Err(QuorumError::Lost { .. }));
         }
     });
 }

@@ -1,6 +1,6 @@
 //! Tests that an async lock holder survives a short network stall, and times out after two thirds of its idle limit.
 
-use std::{sync::Arc, time::Duration};
+use std::{assert_matches, sync::Arc, time::Duration};
 
 use diesel_named_lock::{
     NamedLockError,
@@ -52,7 +52,7 @@ async fn a_job_runs_once_despite_stalls_during_and_after_its_closure() {
         Ok::<_, JobError>(watch.is_lost())
     });
     assert_eq!(outcome.await.unwrap(), JobOutcome::Ran(false));
-    assert!(matches!(job.run(&mut conn, async |_| Ok::<_, JobError>(())).await, Ok(JobOutcome::NotDue { .. })));
+    assert_matches!(job.run(&mut conn, async |_| Ok::<_, JobError>(())).await, Ok(JobOutcome::NotDue { .. }));
 }
 
 /// TCP resends lost packets at doubling intervals, so the connection stalls for longer than the outage lasts.
@@ -125,5 +125,5 @@ async fn a_holder_times_out_after_two_thirds_of_its_idle_limit_and_other_connect
         .await;
         Ok(())
     });
-    assert!(matches!(outcome.await, Err(NamedLockError::Lost { .. })));
+    assert_matches!(outcome.await, Err(NamedLockError::Lost { .. }));
 }

@@ -1,7 +1,7 @@
 //! Counts the round trips of blocking calls on a warm connection. The numbers come from the server's counters of
 //! executed and prepared statements.
 
-use std::{fs, time::Duration};
+use std::{assert_matches, fs, time::Duration};
 
 use diesel::{MysqlConnection, QueryableByName, connection::SimpleConnection, prelude::*, sql_query, sql_types::Text};
 use diesel_named_lock::{
@@ -96,7 +96,7 @@ fn run_job(conn: &mut MysqlConnection, name: &str) -> bool {
 
 fn run_often(conn: &mut MysqlConnection) {
     let outcome = job("often").at_most_every(Duration::from_micros(1)).run(conn, |_| Ok::<_, JobError>(()));
-    assert!(matches!(outcome, Ok(JobOutcome::Ran(()))), "{outcome:?}");
+    assert_matches!(outcome, Ok(JobOutcome::Ran(())));
 }
 
 /// Returns the fewest round trips that `work` needed in five calls. The minimum is used because the first call also

@@ -1,6 +1,6 @@
 //! Checks the invariants of a section for permits and shared locks, which consist of a turnstile and slots.
 
-use std::sync::Arc;
+use std::{assert_matches, sync::Arc};
 
 use super::*;
 use crate::name::{family::FamilyKind, slots::Slots};
@@ -124,7 +124,7 @@ fn a_section_with_permits_and_without_faults_is_ok() {
     for case in CASES.into_iter().filter(|case| case.before == PriorHolder::Nobody) {
         explore(Faults::Anything, 0, |conn| {
             let (outcome, _) = section(conn, case, &case.names(), &[Work::Nothing]);
-            assert!(matches!(outcome, Outcome::Ran(None)), "{case:?}: {outcome:?}");
+            assert_matches!(outcome, Outcome::Ran(None), "{case:?}");
         });
     }
 }

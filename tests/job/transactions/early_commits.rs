@@ -1,5 +1,7 @@
 //! Tests `run_transaction` with a closure whose statements commit.
 
+use std::assert_matches;
+
 use diesel::connection::SimpleConnection;
 use diesel_named_lock::job::{JobError, JobOutcome, SingletonJob};
 use log::Level;
@@ -44,8 +46,9 @@ fn a_statement_that_commits_earlier_writes_is_reported_and_the_run_is_not_repeat
             let batches = [&*insert(&job), statement, &*insert(&job)].map(String::from);
             let batches = if is_one_batch { vec![batches.join("; ")] } else { batches.into() };
             let error = run(&job, &mut conn, &Vec::from_iter(batches.iter().map(String::as_str))).unwrap_err();
-            assert!(matches!(error, JobError::CommittedEarly { .. }) && error.work_ran(), "{statement}: {error}");
-            assert!(matches!(run(&job, &mut conn, &[&insert(&job)]), Ok(JobOutcome::NotDue { .. })));
+            assert_matches!(error, JobError::CommittedEarly { .. });
+            assert!(error.work_ran(), "{statement}: {error}");
+            assert_matches!(run(&job, &mut conn, &[&insert(&job)]), Ok(JobOutcome::NotDue { .. }));
             assert_eq!(invoices(&job, &mut database.connect()), 2);
         }
     }
@@ -127,5 +130,5 @@ async fn an_early_commit_is_reported_on_an_async_connection() {
         diesel::sql_query(&insert).execute(conn).await?;
         Ok(conn.batch_execute("TRUNCATE invoices").await?)
     });
-    assert!(matches!(result.await, Err(JobError::CommittedEarly { .. })));
+    assert_matches!(result.await, Err(JobError::CommittedEarly { .. }));
 }

@@ -5,6 +5,7 @@ mod early_commits;
 mod nonblocking;
 
 use std::{
+    assert_matches,
     panic::{AssertUnwindSafe, catch_unwind},
     time::Duration,
 };
@@ -135,7 +136,7 @@ fn an_error_or_panic_is_rolled_back_and_recorded_and_autocommit_is_as_before() {
             })
         }));
         assert_eq!(ended.map(|result| result.is_err()).ok(), (!panics).then_some(true));
-        assert!(matches!(database.status(&job).state, JobState::Failed { .. }));
+        assert_matches!(database.status(&job).state, JobState::Failed { .. });
         assert_eq!((autocommit(&mut conn), invoices(&job, &mut conn)), (setting, 0));
         assert_eq!(write_two_invoices(&job, &mut conn).unwrap(), RAN);
         assert_eq!((autocommit(&mut conn), invoices(&job, &mut observer)), (setting, 2));
@@ -166,7 +167,7 @@ fn a_transaction_that_the_closure_leaves_open_fails_the_run() {
     let (database, job) = (database_with_invoices(), job("open").once_for(1));
     let mut conn = database.connect();
     let result = job.run_transaction(&mut conn, |conn| write_invoice(&job, conn).and(Ok(begin(conn)?)));
-    assert!(matches!(result, Err(JobError::Lock(NamedLockError::TransactionLeftOpen { .. }))), "{result:?}");
+    assert_matches!(result, Err(JobError::Lock(NamedLockError::TransactionLeftOpen { .. })));
     assert!(!assert_retry_is_safe(&job, &mut conn));
 }
 
@@ -186,8 +187,8 @@ fn nothing_is_stored_if_the_closure_ignores_a_deadlock() {
             send(conn, in_shared_database(&deadlock.losing_write())).unwrap_err();
             write_invoice(&job, conn)
         });
-        assert!(matches!(&result, Err(error @ JobError::CommitFailed { .. }) if error.work_ran()), "{result:?}");
-        assert!(matches!(database.status(&job).state, JobState::Failed { .. }));
+        assert_matches!(&result, Err(error @ JobError::CommitFailed { .. }) if error.work_ran());
+        assert_matches!(database.status(&job).state, JobState::Failed { .. });
         assert!(!deadlock.is_first_write_stored() && !assert_retry_is_safe(&job, &mut conn));
     }
 }
@@ -206,7 +207,7 @@ fn nothing_is_stored_if_the_closure_ignores_an_outdated_snapshot() {
         conn.batch_execute(&conflict.losing_write()).unwrap_err();
         write_invoice(&job, conn)
     });
-    assert!(matches!(result, Err(JobError::CommitFailed { .. })), "{result:?}");
+    assert_matches!(result, Err(JobError::CommitFailed { .. }));
     assert!(!conflict.is_first_write_stored() && !assert_retry_is_safe(&job, &mut conn));
 }
 
@@ -254,7 +255,7 @@ fn a_key_commits_although_another_key_ran_during_its_transaction() {
         write_invoice(&job, conn)
     });
     assert_eq!((outcome.unwrap(), invoices(&job, &mut database.connect())), (RAN, 3));
-    assert!(matches!(database.status(&job).state, JobState::Succeeded { .. }));
+    assert_matches!(database.status(&job).state, JobState::Succeeded { .. });
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Tests `run_transaction` on async connections.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use diesel::{result::Error, sql_query};
 use diesel_async::{AsyncConnection, RunQueryDsl, SimpleAsyncConnection};
@@ -105,7 +105,7 @@ async fn an_error_a_panic_and_an_ignored_deadlock_are_rolled_back_and_recorded()
             write_invoice(&job, conn).await
         });
         assert!(if fault == "panic" { panics(run).await } else { run.await.is_err() });
-        assert!(matches!(database.status(&blocking).state, JobState::Failed { .. }));
+        assert_matches!(database.status(&blocking).state, JobState::Failed { .. });
         assert_eq!(number(&mut conn, "SELECT @@autocommit + 0 AS number").await, 1);
         assert!(!assert_retry_is_safe(&blocking, &mut database.connect()));
     }

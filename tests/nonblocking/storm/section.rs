@@ -1,6 +1,6 @@
 //! Runs one section of a stress test, and drops it at a given point.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use diesel_named_lock::{
     GuardError, NamedLockError,
@@ -55,7 +55,7 @@ impl Section<'_> {
                 None => {
                     // The connection must refuse further sections right away, before it is returned to its pool.
                     let again = lock.run(&mut conn, async |_| Ok::<_, NamedLockError>(())).await;
-                    assert!(matches!(again, Err(NamedLockError::Broken { .. })), "{again:?}");
+                    assert_matches!(again, Err(NamedLockError::Broken { .. }));
                     Ended::Dropped(Some(conn), progress.phase())
                 }
             }
@@ -75,7 +75,7 @@ impl Section<'_> {
 }
 
 pub fn assert_ok_or_timeout(outcome: &Result<(), NamedLockError>) {
-    assert!(matches!(outcome, Ok(()) | Err(NamedLockError::Timeout { .. })), "{outcome:?}");
+    assert_matches!(outcome, Ok(()) | Err(NamedLockError::Timeout { .. }));
 }
 
 pub fn random_timeout() -> Duration {

@@ -1,7 +1,7 @@
 //! Tests a quorum on the three nodes of a Galera cluster.
 
 use std::{
-    thread,
+    assert_matches, thread,
     time::{Duration, Instant},
 };
 
@@ -159,7 +159,7 @@ fn two_suspended_nodes_cause_lost_and_no_majority_errors_in_time_and_are_used_ag
         let start = Instant::now();
         let refused = quorum.run(&lock(&name).timeout(TIMEOUT), |_| Outcome::Ok(())).expect_err("one of three");
         assert!(start.elapsed() < TIMEOUT + ANSWER_WITHIN + MARGIN, "{:?}", start.elapsed());
-        assert!(matches!(refused, QuorumError::NoMajority { .. }), "{refused}");
+        assert_matches!(refused, QuorumError::NoMajority { .. });
 
         cluster.nodes[1..].iter().for_each(resume);
         wait_until_all_nodes_are_used(&quorum);
@@ -232,7 +232,7 @@ fn a_section_that_has_lost_its_majority_fails_its_check_once_the_newer_token_has
                 fence::check(conn, &*name, token)?;
                 Ok(conn.batch_execute(&insert)?)
             });
-            assert!(matches!(fenced, Err(FenceError::Stale { .. })), "{fenced:?}");
+            assert_matches!(fenced, Err(FenceError::Stale { .. }));
             conn.batch_execute(&insert).expect("the same write succeeds without the check");
         });
         wait_for_rows(&nodes[0], &table, 1);
@@ -242,6 +242,8 @@ fn a_section_that_has_lost_its_majority_fails_its_check_once_the_newer_token_has
 
 /// Tests the guide's checklist for Galera. CI skips this module (see `release_tests` in `tests/suites.sh`).
 mod special_servers {
+    use std::assert_matches;
+
     use diesel::sql_query;
 
     use super::*;
@@ -268,7 +270,7 @@ mod special_servers {
             wait_for_rows(&nodes[1], &table, 5);
             let required = builder().required_home("a").build().unwrap();
             let refused = required.run(&unheld_lock().no_wait(), |_| Outcome::Ok(()));
-            assert!(matches!(refused, Err(QuorumError::NoMajority { .. })), "{refused:?}");
+            assert_matches!(refused, Err(QuorumError::NoMajority { .. }));
 
             cluster.reconnect(0);
             set_sync_wait(nodes, 0);

@@ -1,5 +1,7 @@
 //! Tests a quorum on the three members of a Group Replication group.
 
+use std::assert_matches;
+
 use diesel_named_lock::quorum::QuorumError;
 use testkit::{
     clusters::{
@@ -59,7 +61,7 @@ fn a_section_survives_the_crash_of_one_group_member_but_not_of_two() {
         kill_9(&members[1]);
         Outcome::Ok(())
     });
-    assert!(matches!(two, Err(QuorumError::Lost { .. })), "{two:?}");
+    assert_matches!(two, Err(QuorumError::Lost { .. }));
 }
 
 /// Starts a group and returns its members with the primary in second place. The other two members are read-only.

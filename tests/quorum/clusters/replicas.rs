@@ -1,5 +1,7 @@
 //! Tests a quorum on a primary and two replicas, when one of the replicas is promoted.
 
+use std::assert_matches;
+
 use diesel::connection::SimpleConnection;
 use diesel_named_lock::{NamedLockError, NamedLockExt};
 use testkit::{
@@ -89,7 +91,7 @@ fn a_section_stays_exclusive_when_the_primary_is_killed() {
             assert_eq!(get_lock(&mut connect_to(&servers[PROMOTED]), &plain, 0), Some(1));
             Ok::<_, NamedLockError>(())
         });
-        assert!(matches!(outcome, Err(NamedLockError::Lost { .. })), "{outcome:?}");
+        assert_matches!(outcome, Err(NamedLockError::Lost { .. }));
         assert_eq!(other.try_run(&lock(&name), |_| Outcome::Ok(())).unwrap(), None);
         write(conn, table, 1).expect_err("its home is gone");
         Outcome::Ok(())

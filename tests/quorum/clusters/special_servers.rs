@@ -1,7 +1,7 @@
 //! Tests the guide's checklist for a primary with replicas. Each test starts three servers and fails over, so CI skips
 //! these tests (see `release_tests` in `tests/suites.sh`).
 
-use std::error::Error;
+use std::{assert_matches, error::Error};
 
 use diesel_named_lock::{
     fence,
@@ -146,7 +146,7 @@ fn a_job_whose_success_was_refused_returns_not_recorded_and_a_retry_repeats_its_
     };
     let mut guard = quorum.acquire(&unheld_lock()).unwrap();
     let refused = run(&mut guard, &|| set_read_only(primary, "ON"));
-    assert!(matches!(refused, Err(JobError::NotRecorded { .. })), "{refused:?}");
+    assert_matches!(refused, Err(JobError::NotRecorded { .. }));
 
     wait_until("the work to arrive", || next_batch(promoted) == Some(1));
     promote(promoted);

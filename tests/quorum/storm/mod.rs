@@ -15,7 +15,7 @@ mod report;
 mod supervisor;
 
 use std::{
-    env,
+    assert_matches, env,
     sync::{Arc, Mutex},
     thread::sleep,
     time::{Duration, Instant},
@@ -159,7 +159,7 @@ fn a_section_that_loses_its_majority_overlaps_the_next_holder_and_returns_lost()
         closure_end = now();
         Ok(())
     });
-    assert!(matches!(lost, Err(QuorumError::Lost { .. })), "{lost:?}");
+    assert_matches!(lost, Err(QuorumError::Lost { .. }));
     ended(first, closure_end, Outcome::Lost);
 
     let mut progress = Progress::of(&temp_history.path());
@@ -173,6 +173,6 @@ fn a_section_that_loses_its_majority_overlaps_the_next_holder_and_returns_lost()
     };
     let all_ok: Vec<_> = progress.events.iter().map(with_outcome_ok).collect();
     let violations = check(&all_ok, bounds).violations;
-    assert!(matches!(violations[..], [Violation::Overlap { .. }]), "{violations:?}");
+    assert_matches!(violations[..], [Violation::Overlap { .. }]);
     assert_free(servers(), &name);
 }

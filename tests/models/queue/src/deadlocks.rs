@@ -1,6 +1,6 @@
 //! Tests the queue's deadlock detection.
 
-use std::collections::BTreeSet;
+use std::{assert_matches, collections::BTreeSet};
 
 use crate::{
     harness::{
@@ -89,7 +89,7 @@ fn waiting_for_a_detached_turn_is_not_a_deadlock() {
         let other = harness.spawn(|harness| nested_sections(harness, 1, 0));
         let result = harness.section(1, Never);
         new_owner.join().unwrap();
-        assert!(matches!(result, Turn | TurnWithHandOff));
+        assert_matches!(result, Turn | TurnWithHandOff);
         other.join().unwrap()
     });
     assert_eq!(outcomes, BTreeSet::from([Turn]));

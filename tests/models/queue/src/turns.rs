@@ -1,6 +1,7 @@
 //! Tests which thread gets the turn, and when.
 
 use std::{
+    assert_matches,
     cell::RefCell,
     collections::BTreeSet,
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
@@ -79,7 +80,7 @@ fn a_thread_that_times_out_blocks_no_other_and_may_queue_again() {
         let turn = harness.queue.enter(&0, Never, false);
         let leaves = harness.spawn(|harness| {
             let result = harness.section(0, Expires);
-            assert!(matches!(harness.section(0, Never), TurnResult::Turn | TurnResult::TurnWithHandOff));
+            assert_matches!(harness.section(0, Never), TurnResult::Turn | TurnResult::TurnWithHandOff);
             result
         });
         let stays = harness.spawn(|harness| harness.section_without_hand_off(0, Never));
@@ -113,7 +114,7 @@ fn a_panic_of_the_owner_gives_the_turn_to_the_next_waiter() {
         let other = harness.spawn(|harness| harness.section(0, Never));
         harness.section(0, Never);
         panics.join().unwrap();
-        assert!(matches!(other.join().unwrap(), TurnResult::Turn | TurnResult::TurnWithHandOff));
+        assert_matches!(other.join().unwrap(), TurnResult::Turn | TurnResult::TurnWithHandOff);
         waiters_in_order().len()
     });
     assert_eq!(lines, BTreeSet::from([0, 1, 2]), "how many had to wait");
