@@ -8,7 +8,7 @@ use diesel_named_lock::NamedLock;
 fn main() -> Result<(), Box<dyn Error>> {
     let name = env::args().nth(1).ok_or("which lock?")?;
     let conn = MysqlConnection::establish(&env::var("DATABASE_URL")?)?;
-    let lock = NamedLock::new(name)?.timeout(Duration::from_secs(60)).acquire(conn)?;
+    let lock = NamedLock::new(name)?.timeout(Duration::from_mins(1)).acquire(conn)?;
     let lock = lock.keep_alive(Duration::from_secs(10))?;
     critical_task()?;
     // Dropping the guard would release the lock too, but `release` also confirms that the lock was held to the end.

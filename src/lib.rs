@@ -47,7 +47,7 @@
 //! const MIGRATIONS: EmbeddedMigrations = embed_migrations!();
 //!
 //! fn migrate(conn: &mut MysqlConnection) -> Result<(), MigrationError> {
-//!     let timeout = Duration::from_secs(600);
+//!     let timeout = Duration::from_mins(10);
 //!     conn.run_pending_migrations_locked(MIGRATIONS, timeout)?;
 //!     // This crate's tables, which only jobs and fencing tokens need.
 //!     conn.run_pending_migrations_locked(migration::MIGRATIONS, timeout)?;
@@ -70,7 +70,7 @@
 //! use diesel_named_lock::job::{JobOutcome, SingletonJob};
 //!
 //! pub fn tick(conn: &mut PooledConnection<ConnectionManager<MysqlConnection>>) -> QueryResult<JobOutcome<usize>> {
-//!     let job = SingletonJob::new("shop:clean-up")?.per_database().once_per(Duration::from_secs(24 * 60 * 60));
+//!     let job = SingletonJob::new("shop:clean-up")?.per_database().once_per(Duration::from_hours(24));
 //!     job.run_transaction(conn, |conn| archive_old_carts(conn))
 //! }
 //!

@@ -68,7 +68,7 @@ impl fmt::Display for ConnectionId {
 /// use diesel_named_lock::IdleLimit;
 ///
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// let limit = Duration::from_secs(180);
+/// let limit = Duration::from_mins(3);
 /// let pool = Pool::builder()
 ///     .connection_customizer(Box::new(IdleLimit::new(limit)?))
 ///     .idle_timeout(Some(limit / 3))
@@ -121,7 +121,7 @@ impl IdleLimit {
     ///
     /// Returns [`InvalidIdleLimit`] if `limit` is shorter than 1 second or longer than 365 days.
     pub fn new(limit: Duration) -> Result<Self, InvalidIdleLimit> {
-        const LONGEST: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+        const LONGEST: Duration = Duration::from_hours(365 * 24);
         let valid = Duration::from_secs(1) <= limit && limit <= LONGEST;
         if valid { Ok(Self { seconds: limit.as_secs() }) } else { Err(InvalidIdleLimit(limit)) }
     }

@@ -124,8 +124,8 @@ mod tests {
     fn at_most_is_capped_by_the_remaining_time() {
         let deadline = started_two_seconds_ago(Timeout::After(Duration::from_secs(5)));
         assert_eq!(deadline.at_most(Duration::from_secs(1)), Duration::from_secs(1));
-        assert!(deadline.at_most(Duration::from_secs(60)) <= Duration::from_secs(3));
-        assert_eq!(started_two_seconds_ago(Timeout::Never).at_most(Duration::from_secs(60)), Duration::from_secs(60));
+        assert!(deadline.at_most(Duration::from_mins(1)) <= Duration::from_secs(3));
+        assert_eq!(started_two_seconds_ago(Timeout::Never).at_most(Duration::from_mins(1)), Duration::from_mins(1));
     }
 
     #[test]

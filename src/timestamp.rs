@@ -24,6 +24,6 @@ mod tests {
     #[test]
     fn times_before_1970_and_after_9999_can_be_formatted() {
         assert_eq!(format_time(UNIX_EPOCH - Duration::from_secs(1)), "1969-12-31T23:59:59Z");
-        assert!(format_time(UNIX_EPOCH + Duration::from_secs(9000 * 365 * 86_400)).starts_with("9999-12-"));
+        assert!(format_time(UNIX_EPOCH + Duration::from_hours(9000 * 365 * 24)).starts_with("9999-12-"));
     }
 }

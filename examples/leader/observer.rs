@@ -10,7 +10,7 @@ use diesel::{dsl::sql, prelude::*, sql_types::BigInt};
 
 use crate::writes::{Write, writes};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const PATIENCE: Duration = Duration::from_mins(1);
 
 /// Waits for the first write by a leader whose term is later than `term`, and returns that write.
 pub fn leader_after(conn: &mut MysqlConnection, term: i64) -> Result<Write, Box<dyn Error>> {

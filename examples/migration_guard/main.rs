@@ -37,7 +37,7 @@ fn migrate(mode: &str, start: Duration) -> Result<(), Box<dyn Error>> {
     let mut conn = MysqlConnection::establish(&env::var("DATABASE_URL")?)?;
     thread::sleep(start.saturating_sub(now()?));
     match mode {
-        "locked" => report(conn.run_pending_migrations_locked(MIGRATIONS, Duration::from_secs(600))),
+        "locked" => report(conn.run_pending_migrations_locked(MIGRATIONS, Duration::from_mins(10))),
         _ => report(conn.run_pending_migrations(MIGRATIONS)),
     }
     Ok(())

@@ -24,8 +24,8 @@ const MIGRATIONS: &str = concat!(
     include_str!("../../migrations/00000000000004-namedlock_upgrade_named_lock_ledger/up.sql"),
 );
 const DATABASE: &str = "diesel_named_lock_singleton_job";
-const MINUTE: Duration = Duration::from_secs(60);
-const HOUR: Duration = Duration::from_secs(3600);
+const MINUTE: Duration = Duration::from_mins(1);
+const HOUR: Duration = Duration::from_hours(1);
 
 fn job() -> Result<SingletonJob, JobError> {
     Ok(SingletonJob::new("example:nightly-report")?

@@ -137,7 +137,7 @@ impl SingletonJob {
     /// # use diesel::{prelude::*, sql_query};
     /// # use diesel_named_lock::job::SingletonJob;
     /// # fn tick(conn: &mut MysqlConnection) -> QueryResult<()> {
-    /// let job = SingletonJob::new("shop:interest")?.per_database().once_per(Duration::from_secs(24 * 3600));
+    /// let job = SingletonJob::new("shop:interest")?.per_database().once_per(Duration::from_hours(24));
     /// let outcome = job.run_transaction(conn, |conn| sql_query("UPDATE loans SET debt = debt * 1.0001").execute(conn))?;
     /// println!("{outcome}");
     /// # Ok(())

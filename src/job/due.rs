@@ -156,7 +156,7 @@ impl Policy {
 mod tests {
     use super::*;
 
-    const HOUR: Duration = Duration::from_secs(3600);
+    const HOUR: Duration = Duration::from_hours(1);
     const NOW: SystemTime = SystemTime::UNIX_EPOCH;
     const SUCCESS: PastRun = PastRun {
         started: NOW,
@@ -265,7 +265,7 @@ mod tests {
         fn runs_stay_one_to_about_two_intervals_apart_when_the_clock_is_set_back(
             steps in proptest::collection::vec((1..40_u32, proptest::prop_oneof![8 => 0..1_u32, 1 => 1..300_u32]), 1..100)
         ) {
-            const MINUTE: Duration = Duration::from_secs(60);
+            const MINUTE: Duration = Duration::from_mins(1);
             let (mut clock, mut past) = (NOW, None::<PastRun>);
             // Both durations are in real time, not clock time. `undisturbed` is the time since the last run or the last
             // change of the clock, whichever came later.

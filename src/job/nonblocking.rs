@@ -39,7 +39,7 @@ use crate::{
 /// # async fn rebuild_report(_: &mut AsyncMysqlConnection) -> Result<(), JobError> { todo!() }
 ///
 /// static NIGHTLY: LazyLock<SingletonJob> = LazyLock::new(|| {
-///     SingletonJob::new("shop:nightly-report").expect("a valid name").once_per(Duration::from_secs(24 * 3600))
+///     SingletonJob::new("shop:nightly-report").expect("a valid name").once_per(Duration::from_hours(24))
 /// });
 ///
 /// async fn nightly(conn: &mut AsyncMysqlConnection) -> Result<(), JobError> {

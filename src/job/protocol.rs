@@ -43,7 +43,7 @@ use crate::{
 const MAX_PING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The default idle limit of `run_kept_alive`, which is also that of the program `named-lock`.
-const KEPT_ALIVE_IDLE_LIMIT: Duration = Duration::from_secs(60);
+const KEPT_ALIVE_IDLE_LIMIT: Duration = Duration::from_mins(1);
 
 /// Why the closure does not run.
 pub(super) enum Skip {

@@ -33,7 +33,7 @@ use crate::{error::NamedLockError, lock::NamedLock, name::LockName};
 /// # fn rebuild_report(_: &mut MysqlConnection) -> QueryResult<()> { todo!() }
 ///
 /// static NIGHTLY: LazyLock<SingletonJob> = LazyLock::new(|| {
-///     SingletonJob::new("shop:nightly-report").expect("a valid name").once_per(Duration::from_secs(24 * 3600))
+///     SingletonJob::new("shop:nightly-report").expect("a valid name").once_per(Duration::from_hours(24))
 /// });
 ///
 /// fn nightly(conn: &mut PooledConnection<ConnectionManager<MysqlConnection>>) -> QueryResult<()> {

@@ -28,7 +28,7 @@ const MAX_PAUSE: Duration = Duration::from_millis(250);
 ///
 /// This is only an assumption. A run without a key appears in the job row but in no key row. The run of a key that has
 /// since been removed looks the same, so the ledger can't tell the two cases apart.
-const MAX_AGE_OF_UNFLAGGED_PERIOD: Duration = Duration::from_secs(32 * 86_400);
+const MAX_AGE_OF_UNFLAGGED_PERIOD: Duration = Duration::from_hours(32 * 24);
 
 /// A run whose start has been recorded in the ledger.
 pub(super) struct Started {

@@ -314,7 +314,7 @@ impl NamedLock {
     /// # use diesel_named_lock::{NamedLock, NamedLockExt};
     /// # fn render_all() -> String { String::new() }
     /// # fn run(conn: &mut MysqlConnection) -> Result<(), Box<dyn std::error::Error>> {
-    /// let limit = Duration::from_secs(60);
+    /// let limit = Duration::from_mins(1);
     /// NamedLock::new("site")?.idle_limit(limit).run(conn, |conn| {
     ///     let site = conn.keep_alive_while(limit / 3, |_| render_all());
     ///     // …

@@ -21,7 +21,7 @@ use crate::{error::NamedLockError, timestamp::format_time};
 /// # use diesel_named_lock::migration::{MigrationError, MigrationExt};
 /// # const MIGRATIONS: EmbeddedMigrations = embed_migrations!();
 /// # fn start(conn: &mut MysqlConnection) {
-/// match conn.run_pending_migrations_locked(MIGRATIONS, Duration::from_secs(600)) {
+/// match conn.run_pending_migrations_locked(MIGRATIONS, Duration::from_mins(10)) {
 ///     Ok(ran) => println!("{} migrations run", ran.len()),
 ///     Err(error @ MigrationError::Unfinished { .. }) => eprintln!("the database needs a repair: {error}"),
 ///     Err(error) => eprintln!("{error}"),

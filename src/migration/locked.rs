@@ -36,7 +36,7 @@ use crate::{
 };
 
 /// The upper bound of a migration's idle limit, so that a vanished host can't block the others for hours.
-const LONGEST_IDLE_LIMIT: Duration = Duration::from_secs(5 * 60);
+const LONGEST_IDLE_LIMIT: Duration = Duration::from_mins(5);
 
 /// Reads Diesel's table without acquiring the lock. Returns `None` if the table does not exist, or if a query fails.
 pub(super) fn history_without_lock<C: AnyConnection>(conn: &mut C) -> Result<Option<History>, MigrationError> {

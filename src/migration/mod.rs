@@ -15,7 +15,7 @@
 //!
 //! fn main() -> Result<(), Box<dyn std::error::Error>> {
 //!     let pool = Pool::new(ConnectionManager::<MysqlConnection>::new("mysql://app@127.0.0.1/shop"))?;
-//!     for version in pool.get()?.run_pending_migrations_locked(MIGRATIONS, Duration::from_secs(600))? {
+//!     for version in pool.get()?.run_pending_migrations_locked(MIGRATIONS, Duration::from_mins(10))? {
 //!         println!("this process ran {version}");
 //!     }
 //!     Ok(())
@@ -48,7 +48,7 @@
 //!
 //! # const MIGRATIONS: EmbeddedMigrations = embed_migrations!();
 //! # fn run(conn: &mut MysqlConnection) -> Result<(), MigrationError> {
-//! migration::database_lock(conn)?.timeout(Duration::from_secs(600)).run(conn, |conn| {
+//! migration::database_lock(conn)?.timeout(Duration::from_mins(10)).run(conn, |conn| {
 //!     migration::run_pending(&mut HarnessWithOutput::write_to_stdout(conn), MIGRATIONS)
 //! })?;
 //! # Ok(())
@@ -94,8 +94,8 @@
 //! # use diesel_named_lock::migration::{MigrationError, MigrationExt};
 //! # const MIGRATIONS: EmbeddedMigrations = embed_migrations!();
 //! # fn run(conn: &mut MysqlConnection) -> Result<(), MigrationError> {
-//! conn.run_pending_migrations_locked(diesel_named_lock::migration::MIGRATIONS, Duration::from_secs(600))?;
-//! conn.run_pending_migrations_locked(MIGRATIONS, Duration::from_secs(600))?;
+//! conn.run_pending_migrations_locked(diesel_named_lock::migration::MIGRATIONS, Duration::from_mins(10))?;
+//! conn.run_pending_migrations_locked(MIGRATIONS, Duration::from_mins(10))?;
 //! # Ok(())
 //! # }
 //! ```
@@ -182,7 +182,7 @@ use crate::{
 /// # use diesel::MysqlConnection;
 /// # use diesel_named_lock::migration::{MigrationError, MigrationExt};
 /// # fn run(conn: &mut MysqlConnection) -> Result<(), MigrationError> {
-/// conn.run_pending_migrations_locked(diesel_named_lock::migration::MIGRATIONS, Duration::from_secs(600))?;
+/// conn.run_pending_migrations_locked(diesel_named_lock::migration::MIGRATIONS, Duration::from_mins(10))?;
 /// # Ok(())
 /// # }
 /// ```
@@ -213,7 +213,7 @@ pub trait MigrationExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> + 
     /// # use diesel_named_lock::migration::{MigrationError, MigrationExt};
     /// # const MIGRATIONS: EmbeddedMigrations = embed_migrations!();
     /// # fn run(conn: &mut MysqlConnection) -> Result<(), MigrationError> {
-    /// let ran = conn.run_pending_migrations_locked(MIGRATIONS, Duration::from_secs(600))?;
+    /// let ran = conn.run_pending_migrations_locked(MIGRATIONS, Duration::from_mins(10))?;
     /// println!("{} migrations run by this process", ran.len());
     /// # Ok(())
     /// # }
@@ -250,7 +250,7 @@ pub trait MigrationExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> + 
     /// # use diesel_named_lock::migration::{MigrationError, MigrationExt};
     /// # const MIGRATIONS: EmbeddedMigrations = embed_migrations!();
     /// # fn run(conn: &mut MysqlConnection) -> Result<(), MigrationError> {
-    /// let version = conn.revert_last_migration_locked(MIGRATIONS, Duration::from_secs(600))?;
+    /// let version = conn.revert_last_migration_locked(MIGRATIONS, Duration::from_mins(10))?;
     /// println!("{version} reverted");
     /// # Ok(())
     /// # }
@@ -285,7 +285,7 @@ pub trait MigrationExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> + 
     /// # use diesel_named_lock::migration::{MigrationError, MigrationExt};
     /// # const MIGRATIONS: EmbeddedMigrations = embed_migrations!();
     /// # fn run(conn: &mut MysqlConnection) -> Result<(), MigrationError> {
-    /// let reverted = conn.revert_all_migrations_locked(MIGRATIONS, Duration::from_secs(600))?;
+    /// let reverted = conn.revert_all_migrations_locked(MIGRATIONS, Duration::from_mins(10))?;
     /// println!("{} migrations reverted", reverted.len());
     /// # Ok(())
     /// # }
@@ -318,7 +318,7 @@ pub trait MigrationExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> + 
     /// # use diesel_named_lock::migration::{MigrationError, MigrationExt};
     /// # const MIGRATIONS: EmbeddedMigrations = embed_migrations!();
     /// # fn run(conn: &mut MysqlConnection) -> Result<(), MigrationError> {
-    /// let version = conn.redo_last_migration_locked(MIGRATIONS, Duration::from_secs(600))?;
+    /// let version = conn.redo_last_migration_locked(MIGRATIONS, Duration::from_mins(10))?;
     /// println!("{version} reverted and run again");
     /// # Ok(())
     /// # }
@@ -367,7 +367,7 @@ impl<DB: NamedLockBackend, C: NamedLockConnection<DB> + MigrationHarness<DB> + '
 /// # use diesel_named_lock::migration;
 /// # const MIGRATIONS: EmbeddedMigrations = embed_migrations!();
 /// # fn run(conn: &mut MysqlConnection) -> Result<(), Box<dyn std::error::Error>> {
-/// let limit = Duration::from_secs(600);
+/// let limit = Duration::from_mins(10);
 /// let lock = migration::database_lock(conn)?.idle_limit(limit).timeout(3 * limit);
 /// lock.run(conn, |conn| migration::run_pending(conn, MIGRATIONS))?;
 /// # Ok(())

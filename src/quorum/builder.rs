@@ -92,7 +92,7 @@ where
     /// Returns [`InvalidQuorum`] if there are fewer than 3 or more than 64 nodes, if two nodes have the same name, if
     /// the home is not one of the nodes, or if `answer_within` is not between 1 millisecond and 1 hour.
     pub fn build(mut self) -> Result<Quorum<M>, InvalidQuorum> {
-        const TIMES: std::ops::RangeInclusive<Duration> = Duration::from_millis(1)..=Duration::from_secs(3600);
+        const TIMES: std::ops::RangeInclusive<Duration> = Duration::from_millis(1)..=Duration::from_hours(1);
         if !TIMES.contains(&self.answer_within) {
             return Err(InvalidQuorum::AnswerWithin(self.answer_within));
         }

@@ -56,7 +56,7 @@ struct Case {
 
 const PLAIN: Case = Case {
     names: &["a"],
-    timeout: Timeout::After(Duration::from_secs(3600)),
+    timeout: Timeout::After(Duration::from_hours(1)),
     reentrant: false,
     idle_limit: false,
     before: PriorHolder::Nobody,
@@ -174,7 +174,7 @@ fn section(conn: &mut FakeConnection, case: Case, names: &Names, works: &[Work])
     conn.server.proxied = case.proxied;
     conn.server.others_release_at_once = case.before == PriorHolder::BrieflyElsewhere;
     conn.server.holders.extend(case.held_before().map(|(name, holder)| (name.into(), (holder, 1))));
-    let idle_limit = case.idle_limit.then(|| IdleLimit::new(Duration::from_secs(60)).unwrap());
+    let idle_limit = case.idle_limit.then(|| IdleLimit::new(Duration::from_mins(1)).unwrap());
     let slots = case.slots.map(|wanted| slots::of_family(case.names.len() - 1, wanted));
     let Case { timeout, reentrant, .. } = case;
     // Each sequence is replayed from its start and must send the same statements, so elapsed time must not matter. The
@@ -182,7 +182,7 @@ fn section(conn: &mut FakeConnection, case: Case, names: &Names, works: &[Work])
     // timeout gets a start in the future, so that it does not expire.
     let deadline = timeout.start_at(match timeout {
         Timeout::After(time) if time < Duration::from_millis(1) => Instant::now() - time,
-        _ => Instant::now() + Duration::from_secs(86_400),
+        _ => Instant::now() + Duration::from_hours(24),
     });
     let request = Request {
         name: names.first().clone(),

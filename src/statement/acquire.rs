@@ -251,7 +251,7 @@ mod tests {
     #[test]
     fn whole_seconds_stay_whole() {
         assert_eq!(for_server(Duration::from_secs(1)), Seconds(1));
-        assert_eq!(for_server(Duration::from_secs(86_400)), Seconds(86_400));
+        assert_eq!(for_server(Duration::from_hours(24)), Seconds(86_400));
     }
 
     #[test]

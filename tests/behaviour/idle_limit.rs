@@ -68,7 +68,7 @@ fn limited_pool(duration: Duration, url: &str) -> Pool<Manager> {
 
 #[test]
 fn an_idle_limit_must_be_in_range_and_is_rounded_down_to_seconds() {
-    let year = Duration::from_secs(365 * 24 * 60 * 60);
+    let year = Duration::from_hours(365 * 24);
     for invalid in [Duration::ZERO, Duration::from_millis(999), year + Duration::from_nanos(1), Duration::MAX] {
         assert!(IdleLimit::new(invalid).is_err(), "{invalid:?}");
     }

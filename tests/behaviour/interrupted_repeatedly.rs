@@ -53,7 +53,7 @@ impl Interrupted {
     }
 
     fn limited(&self) -> NamedLock {
-        self.lock().idle_limit(Duration::from_secs(60)).reentrant()
+        self.lock().idle_limit(Duration::from_mins(1)).reentrant()
     }
 }
 

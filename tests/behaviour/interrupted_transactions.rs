@@ -84,7 +84,7 @@ fn interrupt_closures_rollback(
     let mut conn = pool.get().expect("a connection through the proxy");
     let (session, wait_timeout) = (id(&mut conn), "SELECT CAST(@@wait_timeout AS SIGNED) AS number");
     let idle_before = number(&mut conn, wait_timeout);
-    let lock = NamedLock::new(&name).unwrap().timeout(AMPLE_TIME).idle_limit(Duration::from_secs(60));
+    let lock = NamedLock::new(&name).unwrap().timeout(AMPLE_TIME).idle_limit(Duration::from_mins(1));
     let section = lock.section(&mut conn, |conn| {
         let rolled_back: Result<(), Error> = conn.transaction(|conn| {
             conn.batch_execute(&format!("INSERT INTO {table} VALUES (1)"))?;

@@ -49,7 +49,7 @@ fn a_waiter_gets_the_released_lock_however_long_its_timeout_is() {
     let timeouts = [
         Duration::from_secs(30),
         Duration::from_millis(30_300),
-        Duration::from_secs(3600 * 24 * 365),
+        Duration::from_hours(365 * 24),
         Duration::from_millis(u64::from(u32::MAX)),
         Duration::MAX,
     ];

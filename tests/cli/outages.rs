@@ -259,7 +259,7 @@ mod slow {
         signal(&old, Signal::STOP);
         sleep(Duration::from_secs(102));
         proxy.redirect_to(new);
-        assert_eq!(run.status_within(Duration::from_secs(60)), 0, "{}", run.stderr);
+        assert_eq!(run.status_within(Duration::from_mins(1)), 0, "{}", run.stderr);
     }
 
     /// With `log_queries_not_using_indexes`, MariaDB writes every query of `information_schema` to the slow log. A

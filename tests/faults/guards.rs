@@ -94,7 +94,7 @@ fn kept_alive_for_a_minute(fixture: &Fixture) {
     let pool = fixture.pool();
     let (conn, session_id) = fixture.checkout(&pool);
     let conn = guarded(fixture, &fixture.lock().idle_limit(Duration::from_secs(30)), conn, |watched| {
-        fixture.check(!watched.lost(Duration::from_secs(60)), "it was lost");
+        fixture.check(!watched.lost(Duration::from_mins(1)), "it was lost");
         fixture.check(fixture.holder() == Some(session_id), "it is not held");
     });
     fixture.check_lock_and_pool(conn, &pool);

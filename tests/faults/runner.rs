@@ -20,7 +20,7 @@ pub const ON_PURPOSE: &str = "on purpose";
 
 /// The time limit for one scenario. It must exceed every wait in a scenario. On a busy machine, even the wait for a
 /// second server to start can take minutes.
-const LIMIT: Duration = Duration::from_secs(30 * 60);
+const LIMIT: Duration = Duration::from_mins(30);
 
 pub fn silence_panics_on_purpose() {
     let others = panic::take_hook();

@@ -89,6 +89,6 @@ async fn a_checkout_from_the_deadpool_recipe_ends_although_the_server_does_not_r
     // The clock now jumps to the next timeout whenever the checkout waits.
     tokio::time::pause();
     for pool in [with_dead_connection, connecting] {
-        assert!(timeout(Duration::from_secs(600), pool.get()).await.is_ok());
+        assert!(timeout(Duration::from_mins(10), pool.get()).await.is_ok());
     }
 }

@@ -23,7 +23,7 @@ use testkit::{
 use crate::copied::{bounded_run::run_for_at_most, front_page, interest, nightly, startup::every_few_minutes};
 
 const MIDNIGHT: u32 = 1_900_022_400;
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = Duration::from_hours(1);
 
 #[test]
 fn the_first_example_adds_the_interest_once_a_day() {

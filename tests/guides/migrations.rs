@@ -33,7 +33,7 @@ fn migrate_slowly(timeout: Duration, statement: &'static str) -> Result<usize, M
 
 #[test]
 fn with_the_guides_timeout_a_migration_may_be_idle_for_more_than_30_seconds() {
-    assert_eq!(migrate_slowly(Duration::from_secs(600), "DO 0").unwrap(), 1);
+    assert_eq!(migrate_slowly(Duration::from_mins(10), "DO 0").unwrap(), 1);
 }
 
 #[test]

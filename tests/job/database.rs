@@ -12,9 +12,9 @@ pub const UPGRADE: &str = include_str!("../../migrations/00000000000004-namedloc
 const DOWN: &str = include_str!("../../migrations/00000000000002-namedlock_create_named_lock_ledger/down.sql");
 
 pub const SECOND: Duration = Duration::from_secs(1);
-pub const MINUTE: Duration = Duration::from_secs(60);
-pub const HOUR: Duration = Duration::from_secs(3600);
-pub const DAY: Duration = Duration::from_secs(86_400);
+pub const MINUTE: Duration = Duration::from_mins(1);
+pub const HOUR: Duration = Duration::from_hours(1);
+pub const DAY: Duration = Duration::from_hours(24);
 
 pub fn database_with_ledger() -> Database {
     let database = database();

@@ -230,7 +230,7 @@ fn a_session_with_a_shorter_wait_timeout_is_pinged_often_enough() {
         conn.batch_execute(&format!("SET SESSION wait_timeout = {}", wait_timeout.as_secs())).unwrap();
         Ok(conn)
     });
-    let leader = election.idle_limit(Duration::from_secs(3600)).campaign(AMPLE_TIME).unwrap();
+    let leader = election.idle_limit(Duration::from_hours(1)).campaign(AMPLE_TIME).unwrap();
     assert!(!leader.stepped_down(wait_timeout + wait_timeout / 3), "{leader:?}");
     leader.resign().unwrap();
 }

@@ -9,7 +9,7 @@ use testkit::{backend::DbConnection, common::*, hooks::before_each_statement};
 
 use crate::fixture::*;
 
-const TEN_MINUTES: Duration = Duration::from_secs(600);
+const TEN_MINUTES: Duration = Duration::from_mins(10);
 const TIMEOUTS: &str = "CONCAT_WS(' ', @@wait_timeout, @@net_read_timeout, @@net_write_timeout)";
 
 /// Returns a migration that stores its session's timeouts in `@during`, both when it is run and when it is reverted.

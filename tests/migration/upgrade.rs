@@ -67,7 +67,7 @@ const WRITTEN: [(&str, &str); 5] = [
     ("mixed", "82727cb"),
 ];
 
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = Duration::from_hours(1);
 
 /// Loads a fixture of [`WRITTEN`] into a new database, and upgrades that database.
 fn upgraded_database_with(fixture: &str, format: &str) -> Database {

@@ -67,7 +67,7 @@ fn a_promotion_frees_no_lock_and_a_section_on_the_demoted_primary_still_succeeds
     let election = |server: &Server| {
         let url = server.url().to_owned();
         // A leader notices the demotion at its next ping. A long idle limit delays that ping until after the test.
-        let idle_limit = std::time::Duration::from_secs(3600);
+        let idle_limit = std::time::Duration::from_hours(1);
         LeaderElection::new("demoted:leader", move || DbConnection::establish(&url)).unwrap().idle_limit(idle_limit)
     };
     let leader = election(&primary).campaign(AMPLE_TIME).unwrap();

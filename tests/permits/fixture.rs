@@ -103,4 +103,4 @@ pub fn assert_all_free(name: &str, count: u32) {
     (1..=count).for_each(|number| assert_free(&slot(name, number)));
 }
 
-pub const LONG: Duration = Duration::from_secs(60);
+pub const LONG: Duration = Duration::from_mins(1);

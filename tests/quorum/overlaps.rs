@@ -23,7 +23,7 @@ pub fn run_without_majority(
     work: impl FnOnce(&mut DbConnection),
 ) {
     // The long idle limit postpones the periodic checks, at which the section would try to get its nodes back.
-    let outcome = quorum.run(&lock(name).idle_limit(Duration::from_secs(3600)), |conn| {
+    let outcome = quorum.run(&lock(name).idle_limit(Duration::from_hours(1)), |conn| {
         let held = holders(servers, name);
         for node in [0, 2] {
             kill_session(&servers[node], held[node].expect("a holder"));

@@ -16,7 +16,7 @@ use tokio::{
 
 use crate::fixture::*;
 
-const IDLE_LIMIT: Duration = Duration::from_secs(60);
+const IDLE_LIMIT: Duration = Duration::from_mins(1);
 
 /// Partitions the network until 15 seconds after the client next sends data. The returned task ends when the stall
 /// does.

@@ -73,7 +73,7 @@ fn section_result(value: Result<(), WorkError>, held: bool) -> SectionResult {
 
 /// Acquires the locks of `request`, and returns their names.
 fn acquire(locking: Locking, conn: &mut Conn, request: &LockRequest) -> Result<Vec<String>, Outcome> {
-    let timeout = request.timeout.unwrap_or(Duration::from_secs(60));
+    let timeout = request.timeout.unwrap_or(Duration::from_mins(1));
     let Subject::Locks(names) = &request.subject else {
         return semaphore::acquire(locking, conn, &request.subject, timeout);
     };

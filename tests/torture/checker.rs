@@ -26,11 +26,11 @@ use crate::{
 
 /// A wait that exceeds its timeout by more than this is a `NeverWoken` violation. The margin allows for a busy machine
 /// and for a server that is paused periodically.
-const MAX_OVERRUN: Duration = Duration::from_secs(60);
+const MAX_OVERRUN: Duration = Duration::from_mins(1);
 
 /// The longest acceptable wait for a section without a timeout. No wait should take this long, because all sections are
 /// short.
-const MAX_UNLIMITED_WAIT: Duration = Duration::from_secs(120);
+const MAX_UNLIMITED_WAIT: Duration = Duration::from_mins(2);
 
 pub fn check(history: &History) -> Vec<Violation> {
     let reports: HashMap<u64, &Report> = history.reports.iter().map(|report| (report.section.0, report)).collect();

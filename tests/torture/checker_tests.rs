@@ -27,7 +27,7 @@ pub fn trials() -> Vec<Trial> {
         Trial::test(format!("checker_{name}"), move || expect(&history, &expected))
     };
     let timeout = Report { outcome: Outcome::Timeout, alone: false, ..report(FIRST) };
-    let late = Report { waited: Duration::from_secs(120), ..report(FIRST) };
+    let late = Report { waited: Duration::from_mins(2), ..report(FIRST) };
     let lost = Report { outcome: Outcome::Lost, alone: false, ..report(FIRST) };
     let interrupted = Report { outcome: Outcome::Interrupted, alone: false, ..report(FIRST) };
     let held = Report { outcome: Outcome::AlreadyHeld, alone: false, ..report(FIRST) };

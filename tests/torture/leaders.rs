@@ -48,7 +48,7 @@ pub fn lead(options: &WorkerOptions, thread: u8, control: &Control, watchdog: &W
     let election = LeaderElection::new(LEADER, connect).expect("a valid name").longest_pause(Duration::from_millis(50));
     // A leader steps down if the server doesn't respond for two thirds of the idle limit. Use a long limit, because
     // responses can be slow on a very busy machine.
-    let election = election.idle_limit(Duration::from_secs(60));
+    let election = election.idle_limit(Duration::from_mins(1));
     let mut writer = Writer { url: &options.url, conn: None };
     for number in 1.. {
         if !control.wait_while_paused() {

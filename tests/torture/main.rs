@@ -118,7 +118,7 @@ fn torture(seed: u64, long: bool) -> Result<(), Failed> {
         true => (100_000, 5_000, Duration::from_millis(50)),
         false => (4_000, 400, Duration::from_millis(20)),
     };
-    let time_limit = Duration::from_secs(30 * 60);
+    let time_limit = Duration::from_mins(30);
     let settings = Settings {
         sections,
         faults,
@@ -212,11 +212,11 @@ fn base_settings(locking: Locking, seed: u64) -> Settings {
         checkpoint: 100,
         short_timeouts: false,
         leak_timeout: Duration::from_secs(30),
-        recovery_timeout: Duration::from_secs(120),
+        recovery_timeout: Duration::from_mins(2),
         // Each process has three pools of three connections. The other 8 sessions allow for the leader, the observers,
         // and a process that was just killed.
         sessions: 3 * 3 + 8,
-        time_limit: Duration::from_secs(10 * 60),
+        time_limit: Duration::from_mins(10),
     }
 }
 

@@ -61,7 +61,7 @@ pub struct WorkerOptions {
 
 /// A section that takes longer than this, including its wait for a connection, is considered hung. The limit allows for
 /// a busy machine.
-pub const HANG_TIMEOUT: Duration = Duration::from_secs(5 * 60);
+pub const HANG_TIMEOUT: Duration = Duration::from_mins(5);
 
 pub fn run(options: &WorkerOptions) {
     // Have the kernel kill this worker when the parent dies. Otherwise, a worker that is paused by `SIGSTOP` at that
@@ -107,7 +107,7 @@ pub fn run(options: &WorkerOptions) {
 /// Waits until the pool has opened all of its connections. OpenSSL's cleanup at process exit can crash a pool thread
 /// that is still connecting.
 fn wait_until_connected(pool: &Pool<Manager>) {
-    const TIMEOUT: Duration = Duration::from_secs(60);
+    const TIMEOUT: Duration = Duration::from_mins(1);
 
     let start = Instant::now();
     while pool.state().connections < pool.max_size() && start.elapsed() < TIMEOUT {

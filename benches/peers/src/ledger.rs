@@ -28,7 +28,7 @@ type Read = fn(&mut MysqlConnection);
 
 const TABLES: [(&str, Read); 2] = [
     ("Monitoring a job with many keys", |conn| {
-        assert_eq!(job("large").alarms(conn, Duration::from_secs(3600)).expect("alarms").len(), 1);
+        assert_eq!(job("large").alarms(conn, Duration::from_hours(1)).expect("alarms").len(), 1);
     }),
     ("Listing a job beside one with many keys", |conn| {
         assert_eq!(read_ledger_page(conn, &mut LedgerCursor::one_job("small")).expect("a page").len(), 3);

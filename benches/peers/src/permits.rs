@@ -24,7 +24,7 @@ const SESSIONS: usize = 100;
 const PERMITS: u32 = 3;
 const WORK: Duration = Duration::from_millis(5);
 const TIME: Duration = Duration::from_secs(3);
-const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
+const LOCK_TIMEOUT: Duration = Duration::from_mins(1);
 /// How long the table-based semaphores sleep between attempts. They must poll, because nothing notifies them of a free
 /// permit.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);

@@ -19,7 +19,7 @@ use crate::{
 };
 
 const NAME: &str = "bench:processes";
-const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
+const LOCK_TIMEOUT: Duration = Duration::from_mins(1);
 const THREADS: usize = 8;
 const TIME: Duration = Duration::from_secs(1);
 

@@ -25,7 +25,7 @@ use crate::{
 pub type Manager = ConnectionManager<MysqlConnection>;
 
 const NAME: &str = "bench:threads";
-pub const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
+pub const LOCK_TIMEOUT: Duration = Duration::from_mins(1);
 const THREADS: u32 = 16;
 pub const ROUNDS: usize = 15;
 pub const ROUND: Duration = Duration::from_millis(250);

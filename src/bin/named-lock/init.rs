@@ -14,8 +14,8 @@ const JOBS: &str = include_str!("../../../migrations/00000000000002-namedlock_cr
 const JOBS_UPGRADE: &str =
     include_str!("../../../migrations/00000000000004-namedlock_upgrade_named_lock_ledger/up.sql");
 
-const LOCK_TIMEOUT: Duration = Duration::from_secs(300);
-const IDLE_LIMIT: Duration = Duration::from_secs(60);
+const LOCK_TIMEOUT: Duration = Duration::from_mins(5);
+const IDLE_LIMIT: Duration = Duration::from_mins(1);
 
 pub async fn init(options: &InitOptions) -> Result<u8, Failure> {
     let all = !options.fence && !options.jobs;

@@ -80,7 +80,7 @@ impl SingletonJob {
     /// # use diesel_named_lock::job::{JobError, SingletonJob};
     /// # fn check(conn: &mut MysqlConnection) -> Result<(), JobError> {
     /// let job = SingletonJob::new("shop:invoices")?;
-    /// for alarm in job.alarms(conn, Duration::from_secs(26 * 3600))? {
+    /// for alarm in job.alarms(conn, Duration::from_hours(26))? {
     ///     eprintln!("job shop:invoices: {alarm}");
     /// }
     /// # Ok(())

@@ -188,7 +188,7 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     /// # fn render(page: u32) -> String { String::new() }
     /// # fn rebuild(conn: &mut MysqlConnection) -> Result<(), NamedLockError> {
     /// conn.with_named_lock("site", Duration::from_secs(5), |conn| {
-    ///     let pages: Vec<String> = conn.keep_alive_while(Duration::from_secs(60), |watch| {
+    ///     let pages: Vec<String> = conn.keep_alive_while(Duration::from_mins(1), |watch| {
     ///         (0..100_000).take_while(|_| !watch.is_lost()).map(render).collect()
     ///     });
     ///     if conn.still_holds("site")? {

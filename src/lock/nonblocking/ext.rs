@@ -154,7 +154,7 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     /// # async fn upload(page: u32) {}
     /// # async fn run(conn: &mut AsyncMysqlConnection) -> Result<(), NamedLockError> {
     /// conn.with_named_lock("site", Duration::from_secs(5), async |conn| {
-    ///     conn.keep_alive_while(Duration::from_secs(60), async |watch| {
+    ///     conn.keep_alive_while(Duration::from_mins(1), async |watch| {
     ///         for page in (0..100_000).take_while(|_| !watch.is_lost()) {
     ///             upload(page).await;
     ///         }

@@ -16,7 +16,7 @@ use super::{
 
 /// We assume that a section may leave its connection unused for this long. The diagnosis warns about any idle timeout
 /// that is shorter.
-const LONG_SECTION: Duration = Duration::from_secs(3600);
+const LONG_SECTION: Duration = Duration::from_hours(1);
 
 pub(crate) fn report(facts: Facts) -> ServerReport {
     let checks = [

@@ -19,7 +19,7 @@ use crate::driver::RESPONSE_LIMIT;
 
 /// How long a detached checkout may take. It needs a limit, because it occupies a place in the pool, and its connection
 /// may be dead.
-const DETACHED_LIMIT: Duration = Duration::from_secs(120);
+const DETACHED_LIMIT: Duration = Duration::from_mins(2);
 
 /// Checks out a connection, with a time limit for deadpool's test of the connection. By default, that test waits
 /// forever if the connection is dead.

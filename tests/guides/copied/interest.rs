@@ -7,7 +7,7 @@ use diesel::{
 };
 use diesel_named_lock::job::SingletonJob;
 
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = Duration::from_hours(1);
 
 /// If `pool.get()` or this function fails, log the error and keep calling.
 pub fn tick(conn: &mut PooledConnection<ConnectionManager<MysqlConnection>>) -> QueryResult<()> {

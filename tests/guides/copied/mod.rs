@@ -104,8 +104,8 @@ pub mod service {
     type Error = Box<dyn ::std::error::Error + Send + Sync>;
 
     const MIGRATIONS: EmbeddedMigrations = embed_migrations!("tests/guides/hotel");
-    const MINUTE: Duration = Duration::from_secs(60);
-    const HOUR: Duration = Duration::from_secs(3600);
+    const MINUTE: Duration = Duration::from_mins(1);
+    const HOUR: Duration = Duration::from_hours(1);
 
     thread_local! {
         static URL: RefCell<String> = const { RefCell::new(String::new()) };

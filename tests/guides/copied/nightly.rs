@@ -2,8 +2,8 @@ use std::time::Duration;
 
 use diesel_named_lock::{NamedLockConnection, job::SingletonJob};
 
-const MINUTE: Duration = Duration::from_secs(60);
-const HOUR: Duration = Duration::from_secs(3600);
+const MINUTE: Duration = Duration::from_mins(1);
+const HOUR: Duration = Duration::from_hours(1);
 
 pub fn tick(conn: &mut (impl NamedLockConnection + Send)) -> anyhow::Result<()> {
     let job = SingletonJob::new("shop:nightly-report")?

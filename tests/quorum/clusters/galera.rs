@@ -65,7 +65,7 @@ fn a_lock_survives_the_crash_of_a_node_and_only_the_statements_on_that_node_fail
         let table = create_replicated_table(&cluster.nodes, &cluster.nodes[0]);
         // A long idle limit makes periodic checks rare, so the guard won't notice the crash of its home before the test
         // uses the guard's connection.
-        let rarely_checked = lock(&unique_name("home_killed")).idle_limit(Duration::from_secs(600));
+        let rarely_checked = lock(&unique_name("home_killed")).idle_limit(Duration::from_mins(10));
         let mut guard = on_third.acquire(&rarely_checked).unwrap();
         guard.with_home(|home, _| assert_eq!(home, "c")).unwrap();
         let section = quorum.run(&lock(&name), |conn| {

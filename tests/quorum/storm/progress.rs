@@ -6,7 +6,7 @@ use super::history::{Event, Nanos, Outcome, Tail, Thread, now};
 
 /// The storm fails if a section exceeds its timeout by this much, or if no section returns `Ok` for this long. The
 /// limit is high because two servers may be down at once, and a restart can take two minutes on a busy machine.
-const HANG_LIMIT: Duration = Duration::from_secs(180);
+const HANG_LIMIT: Duration = Duration::from_mins(3);
 
 pub struct Progress {
     tail: Tail,

@@ -16,7 +16,7 @@ use crate::{cpu::cpu_micros_of, figure::Figure};
 
 const SIZES: [u32; 2] = [10, 1000];
 const NAME: &str = "bench:sessions";
-const LOCK_TIMEOUT: Duration = Duration::from_secs(300);
+const LOCK_TIMEOUT: Duration = Duration::from_mins(5);
 /// The number of sections in one round, divided equally among the sessions.
 const TOTAL_SECTIONS: u32 = 4000;
 

@@ -35,7 +35,7 @@ use crate::{
 
 /// The timeout that stands for "wait forever": ten years. We avoid the library's own endless wait, because that wait
 /// rejoins the server's queue every 30 seconds, so runs would not get the lock in their order of arrival.
-const ENDLESS: Duration = Duration::from_secs(10 * 365 * 24 * 60 * 60);
+const ENDLESS: Duration = Duration::from_hours(10 * 365 * 24);
 
 /// How much longer than its lock timeout a job may wait. The job may spend this time waiting for its period to begin.
 /// With `--lock-per-key`, the time may instead be spent waiting for the job's lock. A run for another key holds that

@@ -12,7 +12,7 @@ use super::sql;
 use crate::{failure::Failure, output::spawn_print_stderr, server::Address};
 
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
-const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+const LONGEST_PAUSE: Duration = Duration::from_mins(1);
 
 /// Prints who holds the lock and for how long, at growing intervals, until the task is aborted.
 ///

@@ -17,7 +17,7 @@ use diesel_named_lock::{
 };
 
 const MIGRATIONS: EmbeddedMigrations = embed_migrations!();
-const TIMEOUT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_mins(2);
 
 diesel::table! { stock { id -> Integer, amount -> Integer } }
 

@@ -22,7 +22,7 @@ use diesel_named_lock::{
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
-const TEN_YEARS: Duration = Duration::from_secs(3650 * 86_400);
+const TEN_YEARS: Duration = Duration::from_hours(3650 * 24);
 
 fn main() -> Result<()> {
     let arguments: Vec<_> = env::args().skip(1).collect();

@@ -13,7 +13,7 @@ use crate::{data_cache, mariadb, mysql};
 
 /// The time limit for starting a server. A start normally takes a second, but has taken more than a minute at a load
 /// average of 40.
-const START_LIMIT: Duration = Duration::from_secs(600);
+const START_LIMIT: Duration = Duration::from_mins(10);
 
 /// The pause between attempts to connect to a server that is starting.
 const START_POLL: Duration = Duration::from_millis(10);

@@ -13,7 +13,7 @@ use crate::folder::Folder;
 
 /// The time limit for initializing a data folder. Initialization normally takes seconds, but has taken more than two
 /// minutes at a load average of 50.
-const INIT_LIMIT: Duration = Duration::from_secs(600);
+const INIT_LIMIT: Duration = Duration::from_mins(10);
 
 /// A small shell process that owns one server and its folder.
 ///

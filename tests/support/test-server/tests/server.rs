@@ -17,10 +17,10 @@ use process::{ServerProgram, is_alive, signal, wait_until};
 use test_server::{Product, Server};
 
 /// A time limit that leaves enough time to initialize a data folder on a busy machine.
-const INIT_LIMIT: Duration = Duration::from_secs(600);
+const INIT_LIMIT: Duration = Duration::from_mins(10);
 
 /// How long a killed server may take to end.
-const EXIT_LIMIT: Duration = Duration::from_secs(60);
+const EXIT_LIMIT: Duration = Duration::from_mins(1);
 
 fn start() -> Server {
     Server::start(Product::wanted()).unwrap()

@@ -30,14 +30,14 @@ pub type Manager = ConnectionManager<DbConnection>;
 pub const AMPLE_TIME: Duration = Duration::from_secs(20);
 
 /// How long a test waits for one event before the test fails. This time must not include the startup of a server.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const PATIENCE: Duration = Duration::from_mins(1);
 
 /// How long a test waits for something that can take minutes on a busy machine, such as running a whole example or
 /// joining a node to its cluster.
-pub const LONG_PATIENCE: Duration = Duration::from_secs(300);
+pub const LONG_PATIENCE: Duration = Duration::from_mins(5);
 
 /// A duration for a timer that must not fire during the test. The test ends or fails long before this time is up.
-pub const NEVER: Duration = Duration::from_secs(3600);
+pub const NEVER: Duration = Duration::from_hours(1);
 
 /// Returns the server that all tests of this process share. The first call starts it.
 pub fn server() -> &'static Server {

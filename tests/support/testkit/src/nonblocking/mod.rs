@@ -27,7 +27,7 @@ use crate::{
 pub type Manager = AsyncDieselConnectionManager<AsyncDbConnection>;
 
 /// A duration for a sleep or a timeout that should not run out, for example because the test drops the future first.
-pub const LONG: Duration = Duration::from_secs(60);
+pub const LONG: Duration = Duration::from_mins(1);
 
 pub async fn connect() -> AsyncDbConnection {
     AsyncDbConnection::establish(&async_driver_url(server().tcp_url()))
