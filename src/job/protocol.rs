@@ -203,10 +203,7 @@ impl SingletonJob {
     /// Returns `OutdatedLedger` if `snapshot` comes from a ledger that is not upgraded. A job that has no rows yet
     /// passes this check, and gets the same error when it tries to record its start.
     pub(super) fn check_format(&self, snapshot: &Snapshot) -> Result<(), JobError> {
-        match snapshot.rows().all(Row::is_upgraded) {
-            true => Ok(()),
-            false => Err(JobError::OutdatedLedger { job: self.name().clone() }),
-        }
+        snapshot.rows().all(Row::is_upgraded).ok_or_else(|| JobError::OutdatedLedger { job: self.name().clone() })
     }
 
     /// Returns the two rows that decide whether the job is due: the last run for its period or interval, and the last

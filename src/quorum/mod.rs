@@ -132,7 +132,6 @@ mod worker_handle;
 mod workers;
 
 use std::{
-    convert::Infallible,
     fmt,
     sync::Arc,
     thread,
@@ -162,9 +161,9 @@ use crate::{
     time::{Backoff, Deadline},
 };
 
-/// A thread's turn in this process's queue for one lock. The hand-off type is `Infallible`, because a quorum never
-/// passes a held lock to the next thread.
-type Turn = line::Turn<LockName, Infallible>;
+/// A thread's turn in this process's queue for one lock. The hand-off type is `!`, because a quorum never passes a
+/// held lock to the next thread.
+type Turn = line::Turn<LockName, !>;
 
 /// A group of three or more servers, called *nodes*. A quorum holds each lock on a majority of its nodes.
 ///
@@ -308,7 +307,7 @@ struct QuorumInner<M: ManageConnection> {
     answer_within: Duration,
     /// The queue in which threads of this process wait for a lock. For each lock, only the thread whose turn it is
     /// contacts the nodes.
-    queue: Queue<LockName, Infallible>,
+    queue: Queue<LockName, !>,
     capacity: Arc<Capacity>,
 }
 

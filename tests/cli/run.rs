@@ -351,7 +351,7 @@ fn a_background_process_left_by_the_command_does_not_keep_the_session_open() {
     program.close_input();
     assert_eq!(program.status(), 0, "{}", program.stderr);
     wait_until("its session to be gone", || !is_alive(session));
-    let left = || program.stdout.to_string().strip_prefix("ready\n")?.strip_suffix('\n')?.parse().ok();
+    let left = || program.stdout.to_string().strip_circumfix("ready\n", '\n')?.parse().ok();
     wait_until("a process id", || left().is_some());
     let left: i32 = left().expect("a process id");
     kill_process(Pid::from_raw(left).expect("a process id"), Signal::KILL).expect("it is there");

@@ -106,7 +106,7 @@ fn a_host_gets_no_error_and_makes_no_attempt_if_the_winner_has_yet_to_record_its
             let _ = may_start.recv();
         }));
         let own = job.clone();
-        let winner = thread::spawn(move || own.run(&mut winner, |_| succeeds.then_some(()).ok_or(Error::NotFound)));
+        let winner = thread::spawn(move || own.run(&mut winner, |_| succeeds.ok_or(Error::NotFound)));
         has_locked.recv().unwrap();
         loser.set_instrumentation(before_statement(3, READ, move || {
             drop(resume);

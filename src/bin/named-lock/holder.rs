@@ -72,7 +72,7 @@ pub async fn holder(options: &HolderOptions) -> Result<u8, Failure> {
 /// Most locks don't belong to a job, so a ledger that is locked or slow only causes a warning. The connection may be
 /// unusable after that.
 pub async fn describe_running_keys(mut conn: AsyncMysqlConnection, name: &LockName) -> Vec<String> {
-    let runs = with_response_limit(find_running_keys(&mut conn, name)).await.and_then(|runs| runs);
+    let runs = with_response_limit(find_running_keys(&mut conn, name)).await.flatten();
     runs.unwrap_or_else(|failure| {
         print_stderr(format!("warning: could not check for keys that run under their own locks: {failure}"));
         Vec::new()

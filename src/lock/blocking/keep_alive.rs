@@ -2,7 +2,6 @@
 //! either for the lifetime of a `WatchedGuard`, or while a closure runs (`keep_alive_while`).
 
 use std::{
-    convert::Infallible,
     fmt,
     ops::DerefMut,
     panic,
@@ -263,9 +262,9 @@ where
     thread::scope(|scope| {
         // Nothing is ever sent on this channel. `done_sender` is dropped when `compute` returns or panics, which wakes
         // the ping thread.
-        let (done_sender, done_receiver) = mpsc::channel::<Infallible>();
+        let (done_sender, done_receiver) = mpsc::channel::<!>();
         // This channel is also only closed, when the first ping has returned or panicked.
-        let (pinged_sender, pinged_receiver) = mpsc::channel::<Infallible>();
+        let (pinged_sender, pinged_receiver) = mpsc::channel::<!>();
         let watch = &watch;
         let pings = scope.spawn(move || {
             let mut pinged_sender = Some(pinged_sender);

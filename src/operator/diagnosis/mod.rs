@@ -423,7 +423,7 @@ fn proxy(facts: &Facts) -> Vec<Finding> {
 /// Parses the major, minor and patch numbers of a version string. Skips the prefix `5.5.5-`, which some servers add for
 /// compatibility with old replicas.
 fn version_number(version: &str) -> [u32; 3] {
-    let version = version.strip_prefix("5.5.5-").unwrap_or(version);
+    let version = version.trim_prefix("5.5.5-");
     let mut numbers = version.split(|c: char| !c.is_ascii_digit()).map(|number| number.parse().unwrap_or(0));
     std::array::from_fn(|_| numbers.next().unwrap_or(0))
 }

@@ -111,10 +111,8 @@ fn attach(launcher: &str) -> Result<(), Failure> {
     let _ = std::fs::write("/proc/self/comm", SUPERVISOR_NAME);
     #[cfg(target_os = "linux")]
     let _ = rustix::process::set_parent_process_death_signal(Some(Signal::KILL));
-    match launcher.parse() == Ok(parent_id()) {
-        true => Ok(()),
-        false => Err(Failure::unavailable(format!("process {launcher}, which started this run, has ended"))),
-    }
+    let is_parent = launcher.parse() == Ok(parent_id());
+    is_parent.ok_or_else(|| Failure::unavailable(format!("process {launcher}, which started this run, has ended")))
 }
 
 /// Calls `spawn` to start the command, and detaches the supervisor so that it can outlive the launcher.

@@ -202,7 +202,7 @@ fn without_comment(line: &str) -> &str {
 }
 
 fn unquote(value: &str) -> String {
-    let inner = ['"', '\''].into_iter().find_map(|quote| value.strip_prefix(quote)?.strip_suffix(quote));
+    let inner = ['"', '\''].into_iter().find_map(|quote| value.strip_circumfix(quote, quote));
     let (mut text, mut chars) = (String::new(), inner.unwrap_or(value).chars().peekable());
     while let Some(c) = chars.next() {
         text.push(match chars.next_if(|next| c == '\\' && "btnrs\\\"'".contains(*next)) {
