@@ -6,7 +6,7 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind},
 };
 
-use super::{ledger::shortened, redaction::hide_passwords};
+use super::{ledger::shortened, redaction::hide_secrets};
 
 /// The maximum length of an error message in the ledger, in characters.
 const ERROR_CHARS: usize = 1000;
@@ -32,10 +32,10 @@ pub(super) fn panic_text(panic: &(dyn Any + Send)) -> String {
     format!("panicked: {}", text.unwrap_or("with a payload that is not a string"))
 }
 
-/// Returns the error message to store in the ledger, without passwords and truncated to fit its column. An empty
+/// Returns the error message to store in the ledger, without secrets and truncated to fit its column. An empty
 /// message is replaced, because MariaDB may store an empty string as NULL, and NULL means that the run succeeded.
 pub(super) fn storable_error(error: &str) -> String {
-    // Hide the passwords first, because a URL that is cut before its `@` no longer shows that it has one.
-    let error = hide_passwords(error);
+    // Hide the secrets first, because a URL that is cut before its `@` no longer shows that it has one.
+    let error = hide_secrets(error);
     if error.is_empty() { "an error without a message" } else { shortened(&error, ERROR_CHARS) }.to_owned()
 }

@@ -240,6 +240,10 @@ fn the_password_of_a_url_is_hidden_in_the_ledger_but_not_from_the_caller() {
             "no route to mysql://app:s3cret@db.example/shop".to_owned(),
             "no route to mysql://app:***@db.example/shop".to_owned(),
         ),
+        (
+            "GET https://api.example/a?key=s3cret failed".to_owned(),
+            "GET https://api.example/a?key=*** failed".to_owned(),
+        ),
         (format!("{padding} mysql://app:s3cret-s3cret@db"), format!("{padding} mysql://app:***@db")),
     ] {
         let job = job("secret").once_for(1).lock_per_key();
