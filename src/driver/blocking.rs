@@ -83,16 +83,19 @@ impl<C: AnyConnection> Driver<C> for Blocking {
         cache::clear(conn);
     }
 
-    fn prepare_for_section(conn: &mut C) -> bool {
-        if hook::is_unset(conn.instrumentation()) {
-            conn.set_instrumentation(Hook::default());
-            // The cache of a wrapped async connection is not cleared after failures.
-            return !wraps_async::<C>();
-        }
+    fn clear_cache_if_failed(conn: &mut C) {
         if hook::has_failed(conn) == Some(true) {
             cache::clear(conn);
         }
-        false
+    }
+
+    fn start_watching(conn: &mut C) -> bool {
+        let is_first = hook::is_unset(conn.instrumentation());
+        if is_first {
+            conn.set_instrumentation(Hook::default());
+        }
+        // The cache of a wrapped async connection is not cleared after failures.
+        is_first && !wraps_async::<C>()
     }
 
     fn with_history<T>(conn: &mut C, access: impl FnOnce(&mut History) -> T) -> Option<T> {
@@ -115,8 +118,8 @@ impl<C: AnyConnection> Driver<C> for Blocking {
         }
     }
 
-    fn after_first_acquire(conn: &mut C) {
-        cache::clear_after_first_acquire(conn);
+    fn after_first_query(conn: &mut C) {
+        cache::clear_after_first_query(conn);
     }
 
     async fn batch(conn: &mut C, sql: &str) -> QueryResult<()> {

@@ -3,7 +3,7 @@
 //! If a cached statement has failed and is executed again, libmariadb may hang forever, and libmysqlclient may repeat
 //! the old error. The only way to evict the statement is to disable the whole cache. Diesel does not report whether the
 //! cache is enabled. Before we disable the cache, we therefore determine its setting with a *probe* of two statements.
-//! [`clear_after_first_acquire`] needs no probe.
+//! [`clear_after_first_query`] needs no probe.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -66,11 +66,11 @@ pub(crate) fn clear_on_any_driver<C: AnyConnection>(conn: &mut C) {
 }
 
 /// Clears the cache without executing a statement, because a statement may have failed before our hook was installed.
-/// Call this right after the connection's first acquire, whether or not the acquire succeeded.
+/// Call this right after the crate's first query on the connection, whether or not that query succeeded.
 ///
-/// An acquire sends a cacheable statement that nothing else sends. If the cache is enabled, the hook has therefore just
-/// seen Diesel cache that statement. Later, this would prove nothing, since the application may disable the cache.
-pub(super) fn clear_after_first_acquire<C: AnyConnection>(conn: &mut C) {
+/// That query is a cacheable statement that nothing else sends. If the cache is enabled, the hook has therefore just
+/// seen Diesel cache it. Later, this would prove nothing, since the application may disable the cache.
+pub(super) fn clear_after_first_query<C: AnyConnection>(conn: &mut C) {
     if hook::has_cached(conn) {
         // An application's wrapper around a connection may implement the method below as a stub that panics. Nothing is
         // known to have failed, so let the section continue.

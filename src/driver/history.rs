@@ -5,8 +5,6 @@ use std::{
     time::Instant,
 };
 
-#[cfg(feature = "job")]
-use super::early_commit::Writes;
 use crate::name::{LockName, names::Names};
 
 #[derive(Default)]
@@ -25,9 +23,6 @@ pub(crate) struct History {
     pub(crate) first_refusal: Option<Instant>,
     /// The names that the application gave to running sections, each with the locks that the section holds instead.
     pub(crate) aliases: Vec<(LockName, Names)>,
-    /// What the closure of a job's `run_transaction` has written. This is `None` at any other time.
-    #[cfg(feature = "job")]
-    pub(crate) writes: Option<Writes>,
 }
 
 impl History {
@@ -35,10 +30,6 @@ impl History {
     pub(super) fn record(&mut self, query: &dyn Display, is_known: bool) {
         self.keeps_raw_transaction = self.keeps_raw_transaction && !may_begin_or_end(query);
         self.has_no_raw_transaction = self.has_no_raw_transaction && (is_known || !may_begin_or_end(query));
-        #[cfg(feature = "job")]
-        if let Some(writes) = self.writes.as_mut().filter(|_| !is_known) {
-            with_sql(query, |sql| writes.record(sql));
-        }
     }
 }
 

@@ -17,8 +17,7 @@
 //! error that a retry must not hide, and `kill` to end their own session. `connection` defines the public connection
 //! traits, and `access` lets a section reach a connection that is borrowed, owned or wrapped.
 //! `transaction` and `prepared_transaction` send transaction statements without Diesel's transaction manager. The
-//! `hook` also keeps the session's `history` and its `abort_counts`, and shows the statements of a job's transaction to
-//! `early_commit`, which notices those that commit.
+//! `hook` also keeps the session's `history` and its `abort_counts`.
 //!
 //! # Terms
 //!
@@ -36,8 +35,6 @@ pub(crate) mod cache;
 #[cfg(feature = "async")]
 pub(crate) mod close;
 pub(crate) mod connection;
-#[cfg(feature = "job")]
-pub(crate) mod early_commit;
 pub(crate) mod history;
 pub(crate) mod hook;
 #[cfg(feature = "async")]
@@ -132,16 +129,20 @@ pub(crate) trait Driver<C> {
     /// then call this method. Without this call, libmysqlclient would return the same error forever.
     fn clear_cache(_conn: &mut C) {}
 
-    /// Clears the statement cache if a statement has failed since the last section, and starts to watch for failures.
+    /// Clears the statement cache if the hook has seen a statement fail.
+    fn clear_cache_if_failed(_conn: &mut C) {}
+
+    /// Starts to watch the connection's statements, unless the application has its own hook.
     ///
-    /// Returns `true` if the driver has only now started to watch. In that case, try to acquire the locks and then call
-    /// [`after_first_acquire`](Self::after_first_acquire), before any code of the application can use the connection.
-    fn prepare_for_section(_conn: &mut C) -> bool {
+    /// Returns `true` if the driver has only now started to watch. In that case, send a cached query that is never sent
+    /// before this call, and then call [`after_first_query`](Self::after_first_query), before any code of the
+    /// application can use the connection.
+    fn start_watching(_conn: &mut C) -> bool {
         false
     }
 
     /// Clears the statement cache, in case a statement failed before the driver started to watch for failures.
-    fn after_first_acquire(_conn: &mut C) {}
+    fn after_first_query(_conn: &mut C) {}
 
     /// Calls `access` with what the crate remembers about the session. Returns `None` before the connection's first
     /// section, and if the application has installed its own hook.

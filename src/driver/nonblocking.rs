@@ -114,7 +114,7 @@ impl<C: AnyConnection, H: Handle<Conn = C>> Driver<H> for Nonblocking {
         handle.conn().execute_returning_count(C::Backend::statement(statement)).await
     }
 
-    fn prepare_for_section(handle: &mut H) -> bool {
+    fn start_watching(handle: &mut H) -> bool {
         if hook::is_unset(handle.conn().instrumentation()) {
             handle.conn().set_instrumentation(Hook::default());
         }

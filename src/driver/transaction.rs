@@ -15,9 +15,6 @@ use super::{
 };
 use crate::statement::{backend::NamedLockBackend, session::ROLLBACK};
 
-#[cfg(feature = "job")]
-pub(crate) const AUTOCOMMIT_OFF: &str = "SET SESSION autocommit = 0";
-
 /// A prepared `COMMIT`, which takes one round trip once it is cached. `batch_execute` would take three, because it
 /// enables and disables multi-statement mode.
 pub(super) struct Commit;

@@ -44,10 +44,11 @@ impl SingletonJob {
     /// If `work` returns an error, its text is recorded in the ledger and the error is returned unchanged. This is why
     /// `E` must implement `Display`. The text is formatted with `{:#}`, which includes the causes of an `anyhow` error.
     /// If `work` panics, the panic is recorded and then resumed. The recorded text has `***` in place of the password
-    /// of any URL, unless that password contains a space. Other secrets are stored as they are.
+    /// and the query values of any URL, up to the first space. Other secrets are stored as they are.
     ///
-    /// If `work` leaves a transaction open, the transaction is rolled back before the end of the run is recorded.
-    /// Different rules apply to [sessions without
+    /// If `work` leaves a transaction open, the transaction is rolled back, and the run fails. If `work` has returned
+    /// `Ok`, that run is [given up](crate::docs::jobs#a-partly-committed-run), because a retry would repeat the rest of
+    /// its work. Different rules apply to [sessions without
     /// autocommit](Self#sessions-without-autocommit).
     ///
     /// If the compiler can't infer the types of `work` or of its error, see the advice at
@@ -64,7 +65,7 @@ impl SingletonJob {
     /// [`OtherWorkRunning`](JobError::OtherWorkRunning).
     ///
     /// On a connection with a warm statement cache, a job with a ledger takes thirteen round trips for a run, or three
-    /// if it is not due. A job without a ledger takes two. `lock_per_key` adds five round trips to a run,
+    /// if it is not due. A job without a ledger takes two. `lock_per_key` adds six round trips to a run,
     /// and `per_database` adds two.
     ///
     /// If `KILL QUERY` interrupts a statement on the ledger, the statement is retried, for up to 20 attempts in all.
@@ -124,13 +125,17 @@ impl SingletonJob {
     /// `work` begins becomes a savepoint. A job without a ledger has nothing to record, and runs `work` as
     /// [`NamedLock::run_transaction`](crate::NamedLock::run_transaction) does.
     ///
-    /// The guarantee covers what a rollback can undo. It does not cover other connections or systems, MyISAM tables, or
-    /// the writes before a statement that commits, such as `TRUNCATE` or `ALTER TABLE`. Some errors roll back the whole
-    /// transaction. If `work` ignores such an error, for example a deadlock, the run fails and stores nothing, [unless
-    /// the crate misses the error](crate::docs::transactions#what-is-written-after-an-error).
+    /// The guarantee covers what a rollback can undo. It does not cover other connections or systems, or MyISAM tables.
     ///
-    /// The call takes no more round trips than `run` with `conn.transaction` inside. While `work` runs, the session's
-    /// `autocommit` is off.
+    /// If the transaction is rolled back while `work` runs, for example after a deadlock that `work` ignores, the run
+    /// fails and is retried. If a statement such as `TRUNCATE` or a procedure commits, the run can still succeed, but
+    /// it is [never retried](crate::docs::jobs#a-partly-committed-run) if it fails or is killed after that commit.
+    ///
+    /// While `work` runs, the session's `autocommit` is off, and the transaction has already written to the ledger. So
+    /// send any `SET TRANSACTION` before the call, as `SET SESSION TRANSACTION`.
+    ///
+    /// A run takes 25 round trips on MariaDB and 29 on MySQL, and two more for a period or a key. `lock_per_key` adds
+    /// another four.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -147,8 +152,8 @@ impl SingletonJob {
     /// # Errors
     ///
     /// Returns the errors of [`run`](Self::run), but [`JobError::CommitFailed`] instead of
-    /// [`NotRecorded`](JobError::NotRecorded). Returns [`JobError::CommittedEarly`] if `work` has committed some of its
-    /// writes. Unless `work` does that, it is safe to call a job with a ledger again after any error.
+    /// [`NotRecorded`](JobError::NotRecorded). Returns [`JobError::CommittedEarly`] instead of any other error
+    /// if the run has failed after a commit. It is safe to call a job with a ledger again after any error.
     pub fn run_transaction<C, T, E, F>(&self, conn: &mut C, work: F) -> Result<JobOutcome<T>, E>
     where
         C: AnyConnection,
@@ -267,19 +272,53 @@ impl SingletonJob {
     /// If the job has a key, only that key becomes due, and its next run does not wait for
     /// [`at_most_every`](Self::at_most_every). A key that has never run is not affected.
     ///
-    /// This method does not acquire the lock. A run in progress continues, and the job is due when that run has ended.
-    /// With MariaDB's `innodb_snapshot_isolation`, a `run_transaction` in progress may be rolled back instead of
-    /// committed.
+    /// This method does not acquire the lock, and does not wait for a run in progress. That run continues, and the job
+    /// is due when it has ended. But the method is refused during a `run_transaction` for the key or interval, because
+    /// that transaction has locked the ledger's row.
     ///
     /// The account needs the `UPDATE` privilege on the ledger. Like a run, this method commits the open transaction of
     /// a session without autocommit.
     ///
     /// # Errors
     ///
-    /// Returns [`JobError::OutdatedLedger`] or any error of [`status`](Self::status). Inside a transaction, returns
-    /// [`OpenTransaction`](crate::NamedLockError::OpenTransaction).
+    /// Returns [`JobError::RunInProgress`], [`JobError::OutdatedLedger`] or any error of [`status`](Self::status).
+    /// Inside a transaction, returns [`OpenTransaction`](crate::NamedLockError::OpenTransaction).
     pub fn make_due<C: AnyConnection>(&self, conn: &mut C) -> Result<(), JobError> {
         ready(self.waive_last_run::<Blocking, C>(conn))
+    }
+
+    /// Records a success without running anything, whatever the job's attempts and backoff. This also ends the alarm
+    /// of a job or key that is [given up](super::JobStatus::given_up). The success counts as one more run.
+    ///
+    /// If the job has a key, only that key is marked, even if it has never run. Otherwise, the job's last run decides:
+    ///
+    /// | the last run | the success counts for |
+    /// |---|---|
+    /// | has failed, or was abandoned | the period or interval of that run, so that a later one is still due |
+    /// | has succeeded, and has ended in the current period or interval | nothing, so it is safe to repeat the call |
+    /// | has succeeded earlier or was [made due](Self::make_due), or there is none | the current period or interval |
+    ///
+    /// The job needs no options apart from its key or interval, because the ledger knows the periods of the last run.
+    ///
+    /// The method briefly holds the job's lock, for which it waits for 2 seconds, or longer with
+    /// [`wait_for_lock`](Self::wait_for_lock). The account needs the same privileges as for a run.
+    ///
+    /// ```no_run
+    /// # use diesel::MysqlConnection;
+    /// # use diesel_named_lock::job::{JobError, SingletonJob};
+    /// # fn settle(conn: &mut MysqlConnection) -> Result<(), JobError> {
+    /// SingletonJob::new("shop:invoices")?.once_for("2026-11-24").mark_done(conn)
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns [`JobError::RunInProgress`] during a run of the job or key, and
+    /// [`Timeout`](crate::NamedLockError::Timeout) if other work holds the job's lock. Both are transient. The other
+    /// errors are those of [`make_due`](Self::make_due) and of a section.
+    pub fn mark_done<C: AnyConnection>(&self, conn: &mut C) -> Result<(), JobError> {
+        let lock = ready(self.prepare_mark::<Blocking, C>(conn))?;
+        lock.run(conn, |conn| ready(self.record_done::<Blocking, C>(conn)))
     }
 
     /// Removes each of the job's keys whose last run ended more than `age` ago, and returns the number of removed keys.

@@ -225,7 +225,7 @@ impl SingletonJob {
     }
 
     /// Reads the job's rows, and ends the transaction that the read may have begun, so that the next read is not stale.
-    async fn committed_snapshot<D: Driver<C>, C>(&self, conn: &mut C) -> Result<Snapshot, JobError> {
+    pub(super) async fn committed_snapshot<D: Driver<C>, C>(&self, conn: &mut C) -> Result<Snapshot, JobError> {
         let snapshot = self.snapshot::<D, C>(conn).await?;
         ledger::end_read::<D, C>(conn, snapshot.autocommits()).await.map_err(|failed| self.ledger_error(failed))?;
         Ok(snapshot)

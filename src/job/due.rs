@@ -38,6 +38,8 @@ pub(super) struct PastRun {
     /// The duration of the run, or zero if it was abandoned.
     pub(super) took: Duration,
     pub(super) end: RunEnd,
+    /// Whether the run has committed a part of its work without succeeding.
+    pub(super) committed_early: bool,
     pub(super) attempt: u64,
     /// The length and offset of the job's periods at the time of the run, if the ledger recorded them.
     pub(super) periods: Option<Periods>,
@@ -115,7 +117,7 @@ impl Policy {
             past.took + doubled
         });
         match past.end {
-            _ if self.is_last_attempt(past.attempt) => None,
+            _ if past.committed_early || self.is_last_attempt(past.attempt) => None,
             RunEnd::Abandoned => Some(backoff.max(self.abandoned_after)),
             RunEnd::Failed if !self.no_retry_after_failure => Some(backoff),
             RunEnd::Failed | RunEnd::Succeeded => None,
@@ -163,6 +165,7 @@ mod tests {
         counts_from: NOW,
         took: Duration::ZERO,
         end: RunEnd::Succeeded,
+        committed_early: false,
         attempt: 1,
         periods: None,
     };

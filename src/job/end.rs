@@ -6,19 +6,30 @@ use diesel::result::Error;
 use log::warn;
 
 use super::{
-    error::{COMMITTED_EARLY, JobError, given_up},
+    error::{CHECK_THE_DATA, JobError, given_up},
     error_text::{error_text, panic_text, storable_error},
     ledger,
     outcome::JobOutcome,
+    row::Row,
     singleton::SingletonJob,
+    snapshot::Snapshot,
     sql::{self, Rows},
     start::Started,
 };
 use crate::{
-    driver::Driver,
+    driver::{Driver, retry::Failed},
     error::NamedLockError,
-    section::{log_line::TARGET, outcome::Section, tracker::LockTracker},
+    section::{
+        log_line::TARGET,
+        outcome::Section,
+        shared_transaction::{Atomicity, rolled_back},
+        tracker::LockTracker,
+    },
 };
+
+const NOT_ATOMIC: &str = "has succeeded, but the run was not atomic, because a statement such as `TRUNCATE` or a \
+                          procedure has committed; a run that fails after that statement is not retried; see \
+                          docs/jobs.md#a-partly-committed-run in diesel-named-lock";
 
 impl SingletonJob {
     /// Records the closure's success or failure in the ledger, and returns the outcome of the run. Also ends the
@@ -37,29 +48,31 @@ impl SingletonJob {
         D: Driver<C>,
         E: From<JobError> + Display,
     {
-        let has_committed_early = tracker.has_committed_early::<D, C>(conn);
+        // The closure of `run` has done its work, apart from the transaction that it left open. A retry would repeat
+        // that work, and would fail in the same way.
+        let is_left_open = matches!(section.error, Some(NamedLockError::TransactionLeftOpen { .. }));
+        let mut has_committed = is_left_open && section.value.is_ok() && !self.is_transactional;
         if section.value.is_err() || section.error.is_some() {
-            if has_committed_early {
-                warn!(target: TARGET, "job `{}` has failed, and {COMMITTED_EARLY}", self.name().escaped());
-            }
-            tracker.roll_back_transaction::<D, C>(conn, section.error.as_ref()).await;
+            has_committed |= tracker.roll_back_transaction::<D, C>(conn, section.error.as_ref()).await;
         }
         let value = match self.closure_result(section) {
             Ok(value) => value,
             Err(error) => {
-                self.record_failure::<D, C>(conn, started, error_text(&error)).await;
-                return Err(error);
+                let text = error_text(&error);
+                let is_given_up = self.record_failure::<D, C>(conn, started, &text, has_committed).await;
+                return Err(if is_given_up && self.is_transactional {
+                    self.committed_early(text).into()
+                } else {
+                    error
+                });
             }
         };
         if tracker.has_transaction() {
             self.commit_with_work::<D, C>(conn, tracker, started).await?;
-        } else if let Err(source) = ledger::commit_success::<D, C>(conn, self.ended_rows(started)).await {
+        } else if let Err(source) = ledger::commit_success::<D, C>(conn, self.ended_rows(started), None).await {
             return Err(JobError::NotRecorded { job: self.name().clone(), source }.into());
         }
         self.copy_end_to_job_row::<D, C>(conn, started, None).await;
-        if has_committed_early {
-            return Err(JobError::CommittedEarly { job: self.name().clone() }.into());
-        }
         Ok(JobOutcome::Ran(value))
     }
 
@@ -70,28 +83,64 @@ impl SingletonJob {
         tracker: &mut LockTracker,
         started: &Started,
     ) -> Result<(), JobError> {
-        let rows = self.ended_rows(started);
-        let committed = match tracker.check_transaction::<D, C>(conn).await {
-            Ok(()) => ledger::commit_success::<D, C>(conn, rows).await,
-            refused => refused,
+        let rows = Rows { with_job_row: self.commits_job_row_with_work(), ..self.rows() };
+        let atomicity = match tracker.check_transaction::<D, C>(conn).await {
+            Ok(atomicity) => atomicity,
+            Err(source) => {
+                let has_committed = tracker.roll_back_transaction::<D, C>(conn, None).await;
+                return Err(self.record_failed_commit::<D, C>(conn, tracker, started, source, has_committed).await);
+            }
         };
-        let Err(source) = committed else {
+        if let Err(source) = ledger::commit_success::<D, C>(conn, rows, Some(started.committed_flags)).await {
+            // The session's count of commits now includes our own attempts, so it proves nothing.
+            tracker.roll_back_transaction::<D, C>(conn, None).await;
+            let source = if source == Error::NotFound { rolled_back() } else { source };
+            // The commit may have taken effect despite its error. Recording a failure would then make the work run
+            // twice, so do that only if the ledger shows that the run has not ended.
+            let has_ended =
+                if tracker.was_killed() { None } else { ledger::has_own_run_ended::<D, C>(conn, rows).await };
+            match has_ended {
+                Some(true) => {}
+                Some(false) => {
+                    return Err(self.record_failed_commit::<D, C>(conn, tracker, started, source, false).await);
+                }
+                None => return Err(JobError::CommitFailed { job: self.name().clone(), source }),
+            }
+        } else {
             tracker.end_transaction::<D, C>(conn).await;
-            return Ok(());
-        };
-        tracker.roll_back_transaction::<D, C>(conn, None).await;
-        let error = JobError::CommitFailed { job: self.name().clone(), source };
-        if tracker.was_killed() {
-            return Err(error);
         }
-        // The commit may have taken effect despite its error. Recording a failure would then make the work run twice,
-        // so do that only if the ledger shows that the run has not ended.
-        match ledger::has_own_run_ended::<D, C>(conn, rows).await {
-            Some(true) => return Ok(()),
-            Some(false) => self.record_failure::<D, C>(conn, started, error.to_string()).await,
-            None => {}
+        if atomicity == Atomicity::CommittedEarly {
+            warn!(target: TARGET, "job `{}` {NOT_ATOMIC}", self.name().escaped());
         }
-        Err(error)
+        if self.ended_rows(started).with_job_row && !rows.with_job_row {
+            let end = sql::end(self.job_row(), None);
+            self.log_failed_copy(ledger::update::<D, C>(conn, &end, tracker.began_with_autocommit()).await);
+        }
+        Ok(())
+    }
+
+    /// Records the failure of a run whose closure has succeeded, and returns the error for the caller. The transaction
+    /// must have been rolled back.
+    async fn record_failed_commit<D: Driver<C>, C>(
+        &self,
+        conn: &mut C,
+        tracker: &LockTracker,
+        started: &Started,
+        source: Error,
+        has_committed: bool,
+    ) -> JobError {
+        let cause = source.to_string();
+        let is_given_up =
+            !tracker.was_killed() && self.record_failure::<D, C>(conn, started, &cause, has_committed).await;
+        if is_given_up {
+            self.committed_early(cause)
+        } else {
+            JobError::CommitFailed { job: self.name().clone(), source }
+        }
+    }
+
+    fn committed_early(&self, cause: String) -> JobError {
+        JobError::CommittedEarly { job: self.name().clone(), key: self.key.clone(), cause }
     }
 
     /// Rolls back the transaction of `run_transaction`, and records that the closure has panicked. `closure_end` is the
@@ -104,26 +153,45 @@ impl SingletonJob {
         panic: &mut (dyn Any + Send),
         closure_end: Option<&NamedLockError>,
     ) {
-        tracker.roll_back_transaction::<D, C>(conn, closure_end).await;
+        let has_committed = tracker.roll_back_transaction::<D, C>(conn, closure_end).await;
         let text = panic_text(panic);
-        self.record_failure::<D, C>(conn, started, text).await;
+        self.record_failure::<D, C>(conn, started, &text, has_committed).await;
     }
 
     /// Records in the ledger that the run failed. If the write fails, its error is only logged, because the caller is
     /// about to return the run's own error or resume its panic.
-    pub(super) async fn record_failure<D: Driver<C>, C>(&self, conn: &mut C, started: &Started, text: String) {
-        let text = storable_error(&text);
-        let recorded = ledger::commit_failure::<D, C>(conn, self.ended_rows(started), &text).await;
+    ///
+    /// Returns whether the ledger shows that the run has committed a part of its work. Set `has_committed` if that is
+    /// known, although the run's flag may not have been stored with that work.
+    pub(super) async fn record_failure<D: Driver<C>, C>(
+        &self,
+        conn: &mut C,
+        started: &Started,
+        text: &str,
+        has_committed: bool,
+    ) -> bool {
+        let (rows, text, name) = (self.ended_rows(started), storable_error(text), self.name().escaped());
+        if has_committed {
+            // If this write fails, the read below finds no flag.
+            let _ = ledger::update::<D, C>(conn, &sql::set_flags(self.own_row(), started.committed_flags), false).await;
+        }
+        let (committed_early, recorded) = match ledger::read_own_run::<D, C>(conn, rows).await {
+            Ok(own) => {
+                (own.iter().any(Row::has_committed_early), ledger::commit_failure::<D, C>(conn, rows, &text).await)
+            }
+            Err(error) => (false, Err(error)),
+        };
         match &recorded {
             Ok(()) => self.copy_end_to_job_row::<D, C>(conn, started, Some(&text)).await,
-            Err(error) => {
-                warn!(target: TARGET, "job `{}`: could not record the run's result: {error}", self.name().escaped());
-            }
+            Err(error) => warn!(target: TARGET, "job `{name}`: could not record the run's result: {error}"),
         }
         let (key, attempt) = (&started.run.key, started.run.attempt);
-        if self.policy.is_last_attempt(attempt) || recorded.is_ok() && self.policy.is_last_if_failed(attempt) {
-            warn!(target: TARGET, "job `{}`: {}", self.name().escaped(), given_up(key, attempt));
+        if committed_early {
+            warn!(target: TARGET, "job `{name}`: {}; {CHECK_THE_DATA}", given_up(key, attempt, true));
+        } else if self.policy.is_last_attempt(attempt) || recorded.is_ok() && self.policy.is_last_if_failed(attempt) {
+            warn!(target: TARGET, "job `{name}`: {}", given_up(key, attempt, false));
         }
+        committed_early
     }
 
     /// Returns the rows in which the end of the run is recorded.
@@ -135,12 +203,29 @@ impl SingletonJob {
         Rows { with_job_row: started.is_in_job_row && !self.has_key_lock, ..self.rows() }
     }
 
+    fn job_row(&self) -> Rows<'_> {
+        Rows { with_job_row: true, key: None, ..self.rows() }
+    }
+
+    /// Copies the result of a run with `lock_per_key` to the job row, unless another run's transaction needs that row.
     async fn copy_end_to_job_row<D: Driver<C>, C>(&self, conn: &mut C, started: &Started, error: Option<&str>) {
-        if let Some(lock) = self.key_lock().filter(|_| started.is_in_job_row)
-            && let Err(failed) =
-                ledger::update::<D, C>(conn, &sql::end_in_job_row(self.name().as_str(), &lock, error)).await
-        {
-            warn!(target: TARGET, "job `{}`: could not copy the key's result to the job's status: {}", self.name().escaped(), failed.error);
+        let Some(lock) = self.key_lock().filter(|_| started.is_in_job_row) else { return };
+        let copied = match ledger::read::<D, C>(conn, &sql::read(self.job_row())).await.map(Snapshot::new) {
+            Ok(read) if read.rows().any(Row::may_be_in_transaction) => {
+                ledger::end_read::<D, C>(conn, read.autocommits()).await
+            }
+            Ok(read) => {
+                let end = sql::end_in_job_row(self.name().as_str(), &lock, error);
+                ledger::update::<D, C>(conn, &end, read.autocommits()).await
+            }
+            Err(failed) => Err(failed),
+        };
+        self.log_failed_copy(copied);
+    }
+
+    fn log_failed_copy(&self, copied: Result<(), Failed>) {
+        if let Err(Failed { error, .. }) = copied {
+            warn!(target: TARGET, "job `{}`: could not copy the run's result to the job's status: {error}", self.name().escaped());
         }
     }
 

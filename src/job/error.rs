@@ -21,19 +21,18 @@ const CREATE_LEDGER: &str = "select the right database; if the table is missing,
                              `migrations/00000000000002-namedlock_create_named_lock_ledger/up.sql` (in an empty \
                              ledger, every job and key is due)";
 
-pub(super) const COMMITTED_EARLY: &str = "a statement such as `TRUNCATE` or `ALTER TABLE` has committed its earlier writes, \
-                                          which a retry after a failure repeats: move that statement before the first \
-                                          write, replace `TRUNCATE` by `DELETE`, or make the work safe to repeat and \
-                                          call `run` instead of `run_transaction`";
+/// The advice for a run that is given up because it has committed a part of its work.
+pub(super) const CHECK_THE_DATA: &str =
+    "check the data, then call `make_due` or `mark_done`; see docs/jobs.md#a-partly-committed-run in diesel-named-lock";
 
 /// An error of a [`SingletonJob`](crate::job::SingletonJob). The message names the job, and says what happened and what
 /// to do.
 ///
 /// | Has the closure run? | Variants |
 /// |---|---|
-/// | **No** | [`InvalidInterval`](Self::InvalidInterval), [`InvalidRetryTime`](Self::InvalidRetryTime), [`InvalidKey`](Self::InvalidKey), [`NoLedger`](Self::NoLedger), [`Ledger`](Self::Ledger), [`InvalidOptions`](Self::InvalidOptions), [`OutdatedLedger`](Self::OutdatedLedger), [`OtherKeyRunning`](Self::OtherKeyRunning), [`OtherWorkRunning`](Self::OtherWorkRunning), [`TwoSchedules`](Self::TwoSchedules), [`GivenUp`](Self::GivenUp) |
+/// | **No** | [`InvalidInterval`](Self::InvalidInterval), [`InvalidRetryTime`](Self::InvalidRetryTime), [`InvalidKey`](Self::InvalidKey), [`NoLedger`](Self::NoLedger), [`Ledger`](Self::Ledger), [`InvalidOptions`](Self::InvalidOptions), [`OutdatedLedger`](Self::OutdatedLedger), [`OtherKeyRunning`](Self::OtherKeyRunning), [`OtherWorkRunning`](Self::OtherWorkRunning), [`TwoSchedules`](Self::TwoSchedules), [`GivenUp`](Self::GivenUp), [`RunInProgress`](Self::RunInProgress) |
 /// | **Yes**, but the run's result could not be recorded | [`NotRecorded`](Self::NotRecorded), [`CommitFailed`](Self::CommitFailed) |
-/// | **Yes**, and its success is recorded | [`CommittedEarly`](Self::CommittedEarly) |
+/// | **Yes**, and it has failed after a part of its work was committed | [`CommittedEarly`](Self::CommittedEarly) |
 /// | It depends on the inner error | [`Lock`](Self::Lock) |
 ///
 /// You can use a job in a function that returns Diesel's error. Like a [`NamedLockError`], the `JobError` is then
@@ -146,8 +145,8 @@ pub enum JobError {
     /// With autocommit off, the closure's uncommitted writes may have been rolled back, because they are committed
     /// together with the end of the run.
     ///
-    /// If the work is complete, you can keep the job from running again: [record the success by
-    /// hand](crate::docs::jobs#recording-a-success-by-hand).
+    /// If the work is complete and the status shows no success, call [`mark_done`](super::SingletonJob::mark_done) to
+    /// keep the job from running again.
     ///
     /// This error can occur if the connection breaks. It also occurs if the closure leaves the session in one of these
     /// states, in which the end of the run can't be recorded:
@@ -161,7 +160,7 @@ pub enum JobError {
     ///   lost.
     #[error(
         "job `{job}` has run and succeeded, but its ledger did not confirm that: {source}; the job may run again; to \
-         prevent that, see docs/jobs.md#recording-a-success-by-hand in diesel-named-lock",
+         prevent that, call `mark_done`, unless its status shows the success",
         job = .job.escaped()
     )]
     #[non_exhaustive]
@@ -174,13 +173,12 @@ pub enum JobError {
     },
 
     /// The closure of [`run_transaction`](super::SingletonJob::run_transaction) has returned `Ok`, but its transaction
-    /// was rolled back, or the server did not confirm the commit. The closure's writes and the record of the success
-    /// are either both stored or both missing, so it is safe to call the job again. The job's
-    /// [`status`](super::SingletonJob::status) shows which is the case. If they are missing, the run counts as an
-    /// attempt, so the job's options for retries apply.
+    /// was rolled back, or the server did not confirm the commit. It is safe to call the job again, because the ledger
+    /// shows what was stored. If nothing was, the run counts as an attempt, so the job's options for retries apply.
     ///
-    /// For example, this error occurs if the connection breaks during the commit, if a cluster rejects the commit, or
-    /// if the closure has ignored an error that ends the transaction, such as a deadlock.
+    /// For example, this error occurs if the connection breaks during the commit, if a cluster rejects the commit, if
+    /// the closure has ignored an error that ends the transaction, such as a deadlock, or if a procedure has rolled
+    /// back.
     #[error(
         "job `{job}` has run, but its commit failed or was not confirmed: {source}; call the job again, which repeats \
          the work only if it was not stored",
@@ -194,18 +192,42 @@ pub enum JobError {
         r#source: Diesel,
     },
 
-    /// The closure of [`run_transaction`](super::SingletonJob::run_transaction) wrote rows, and then sent a statement
-    /// that commits, such as `TRUNCATE`. This run is complete and its success is recorded, so it is not repeated. But
-    /// if such a run fails or is killed after that statement, its retry repeats the committed writes. So correct the
-    /// closure as the message says.
+    /// A run of [`run_transaction`](super::SingletonJob::run_transaction) has failed after a statement such as
+    /// `TRUNCATE`, or a procedure, had [committed a part of its work](crate::docs::jobs#a-partly-committed-run). A retry
+    /// could repeat that part, so the run's period, key or interval is given up. Check the data, and then call
+    /// [`make_due`](super::SingletonJob::make_due) or [`mark_done`](super::SingletonJob::mark_done).
     ///
-    /// The crate reads only the first words of each statement, so it can miss a commit, for example inside a procedure.
-    /// It notices none on a connection with your own `Instrumentation`.
-    #[error("job `{job}` has succeeded and is not repeated, but {COMMITTED_EARLY}", job = .job.escaped())]
+    /// This error replaces the closure's own error.
+    #[error(
+        "job `{job}` has failed: {cause}; {}; {CHECK_THE_DATA}",
+        given_up(.key, 1, true),
+        job = .job.escaped()
+    )]
     #[non_exhaustive]
     CommittedEarly {
         /// The job.
         job: LockName,
+        /// The job's key, if it has one.
+        key: Option<String>,
+        /// The text of the error with which the run has failed.
+        cause: String,
+    },
+
+    /// [`make_due`](super::SingletonJob::make_due) or [`mark_done`](super::SingletonJob::mark_done) has changed
+    /// nothing, because a run is in progress.
+    #[error(
+        "job `{job}` was not changed: {} is running in {session}; try again when that run has ended",
+        subject(.key),
+        job = .job.escaped()
+    )]
+    #[non_exhaustive]
+    RunInProgress {
+        /// The job.
+        job: LockName,
+        /// The job's key, if it has one.
+        key: Option<String>,
+        /// The session of the run.
+        session: Box<SessionInfo>,
     },
 
     /// A period, an offset or a limit of retries is invalid, or two options conflict. No I/O took place.
@@ -291,12 +313,14 @@ pub enum JobError {
     /// The job is given up: all the attempts that are allowed for its current period, key or interval have been made
     /// without success. The closure has not run in this call.
     ///
-    /// This error is returned only by a job with [`fail_if_given_up`](super::SingletonJob::fail_if_given_up). Other
-    /// jobs return [`NotDue`](super::JobOutcome::NotDue) instead, and log the error at `warn` level.
+    /// A job without [`fail_if_given_up`](super::SingletonJob::fail_if_given_up) returns
+    /// [`NotDue`](super::JobOutcome::NotDue) instead, and logs the error at `warn` level. But every job returns this
+    /// error after a run that has [committed a part of its work](crate::docs::jobs#a-partly-committed-run).
     #[error(
-        "job `{job}` has not run: {}{}; fix the cause, then make it due or allow more attempts",
+        "job `{job}` has not run: {}{}; {}",
         .next.map_or_else(String::new, |next| format!("not due before {}, by the server's clock: ", format_time(next))),
-        given_up(.key, *.attempts),
+        given_up(.key, *.attempts, *.committed_early),
+        if *.committed_early { CHECK_THE_DATA } else { "fix the cause, then make it due or allow more attempts" },
         job = .job.escaped()
     )]
     #[non_exhaustive]
@@ -309,6 +333,8 @@ pub enum JobError {
         attempts: u64,
         /// When the job is due again for its next period or interval, by the server's clock. `None` for a key.
         next: Option<SystemTime>,
+        /// Whether the last run has committed a part of its work.
+        committed_early: bool,
     },
 }
 
@@ -336,7 +362,7 @@ impl JobError {
     /// Returns `true` if the closure has not run and the same call may succeed later or on another connection.
     ///
     /// Transient errors are [`OtherKeyRunning`](Self::OtherKeyRunning), [`OtherWorkRunning`](Self::OtherWorkRunning),
-    /// some cases of [`Ledger`](Self::Ledger), and the lock errors for which [`NamedLockError::is_transient`] is
+    /// [`RunInProgress`](Self::RunInProgress), some cases of [`Ledger`](Self::Ledger), and the lock errors for which [`NamedLockError::is_transient`] is
     /// true. As with [`work_ran`](Self::work_ran), the result describes the call that created the error, which may
     /// be a job or section nested inside your closure.
     #[must_use]
@@ -345,15 +371,24 @@ impl JobError {
             Self::Lock(error) => error.is_transient(),
             _ => matches!(
                 self,
-                Self::OtherKeyRunning { .. } | Self::OtherWorkRunning { .. } | Self::Ledger { is_transient: true, .. }
+                Self::OtherKeyRunning { .. }
+                    | Self::OtherWorkRunning { .. }
+                    | Self::RunInProgress { .. }
+                    | Self::Ledger { is_transient: true, .. }
             ),
         }
     }
 }
 
-pub(super) fn given_up(key: &Option<String>, attempts: u64) -> String {
-    let subject = key.as_ref().map_or_else(|| "it".to_owned(), |key| format!("key {:?}", excerpt(key)));
-    format!("{subject} was given up after attempt {attempts}")
+pub(super) fn given_up(key: &Option<String>, attempts: u64, committed_early: bool) -> String {
+    match committed_early {
+        true => format!("{} was given up, because its run has committed a part of its work", subject(key)),
+        false => format!("{} was given up after attempt {attempts}", subject(key)),
+    }
+}
+
+fn subject(key: &Option<String>) -> String {
+    key.as_ref().map_or_else(|| "it".to_owned(), |key| format!("key {:?}", excerpt(key)))
 }
 
 /// Lets you use `?` on Diesel's errors in the closure. If Diesel's error wraps an error of this crate, the original

@@ -19,20 +19,46 @@ pub(super) struct RunFlags {
     /// Whether no further attempt is allowed for the same period, key or interval if this run is abandoned. The flags
     /// are recorded at the start of the run, because a run that is killed can't record anything later.
     pub(super) is_last_if_abandoned: bool,
+    /// Whether the transaction of `run_transaction` writes this row, so that nobody else may change it during the run.
+    pub(super) is_in_transaction: bool,
+    /// Whether a part of the run's work is committed, so that the run must not be retried. The transaction of
+    /// `run_transaction` sets this flag with its first write. Any commit therefore stores the flag together with the
+    /// work, even if the process is killed right afterwards, and a rollback removes it.
+    pub(super) has_committed: bool,
 }
 
 impl RunFlags {
-    /// Returns the value for `waived_run`. A leading 1 bit makes the value larger than `run` even if no flag is set.
+    /// Returns these flags for a run that has committed. The run is also flagged as the last attempt, which is how
+    /// every reader of the ledger recognises a run that is given up.
+    pub(super) fn committed(self) -> Self {
+        Self { has_committed: true, is_last_if_failed: true, is_last_if_abandoned: true, ..self }
+    }
+
+    /// Returns the value for `waived_run`. The bit 16 is always set, so that the value is larger than `run`.
     pub(super) fn encode(self, run: u64) -> u64 {
-        let bits = [self.is_for_key, self.is_for_period, self.is_last_if_failed, self.is_last_if_abandoned];
-        bits.into_iter().fold(1, |all, bit| 2 * all + u64::from(bit)) * UNIT + run % UNIT
+        let Self { is_for_key, is_for_period, is_last_if_failed, is_last_if_abandoned, .. } = self;
+        let bits = [
+            self.has_committed,
+            self.is_in_transaction,
+            true,
+            is_for_key,
+            is_for_period,
+            is_last_if_failed,
+            is_last_if_abandoned,
+        ];
+        bits.into_iter().fold(0, |all, bit| 2 * all + u64::from(bit)) * UNIT + run % UNIT
     }
 
     /// Decodes a value of `waived_run`. Returns `None` if `stored` contains no flags, or the flags of another run.
     pub(super) fn decode(stored: u64, run: u64) -> Option<Self> {
-        let [is_for_key, is_for_period, is_last_if_failed, is_last_if_abandoned] =
-            [8, 4, 2, 1].map(|bit| (stored / UNIT) & bit != 0);
-        let flags = Self { is_for_key, is_for_period, is_last_if_failed, is_last_if_abandoned };
-        (stored > run && stored % UNIT == run).then_some(flags)
+        let has = |bit: u64| (stored / UNIT) & bit != 0;
+        (stored > run && stored % UNIT == run).then(|| Self {
+            has_committed: has(64),
+            is_in_transaction: has(32),
+            is_for_key: has(8),
+            is_for_period: has(4),
+            is_last_if_failed: has(2),
+            is_last_if_abandoned: has(1),
+        })
     }
 }

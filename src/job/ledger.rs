@@ -92,27 +92,48 @@ async fn write_once<D: Driver<C>, C>(
 }
 
 /// Executes and commits an `UPDATE` that is expected to match a row. The statement is retried if it matches none,
-/// because an interrupted `UPDATE` can report zero rows without an error (see [`write_end`]).
-pub(super) async fn update<D: Driver<C>, C>(conn: &mut C, update: &Fragment) -> Result<(), Failed> {
+/// because an interrupted `UPDATE` can report zero rows without an error (see [`write_own_run`]).
+pub(super) async fn update<D: Driver<C>, C>(conn: &mut C, update: &Fragment, autocommits: bool) -> Result<(), Failed> {
     for pause in pauses() {
         if retry!(D, conn, RetryOn::Rollback, D::change(conn, update.clone()).await)? > 0 {
             break;
         }
         D::pause(pause).await;
     }
-    commit_with_retry::<D, C>(conn).await
+    end_read::<D, C>(conn, autocommits).await
+}
+
+/// Stores `flags` in the `row` of this session's run, without a commit.
+pub(super) async fn set_flags<D: Driver<C>, C>(conn: &mut C, row: Rows<'_>, flags: u64) -> QueryResult<()> {
+    write_in_transaction::<D, C>(conn, row, &sql::set_flags(row, flags), 1).await
+}
+
+/// Executes an `UPDATE` of this session's run in the open transaction. Returns `NotFound` if it matches fewer than
+/// `needed` rows.
+async fn write_in_transaction<D: Driver<C>, C>(
+    conn: &mut C,
+    rows: Rows<'_>,
+    update: &Fragment,
+    needed: usize,
+) -> QueryResult<()> {
+    // Don't retry if the server rolled back the transaction, because its earlier writes are gone.
+    let written = retry!(D, conn, RetryOn::UnreadableError, write_own_run::<D, C>(conn, rows, update).await);
+    (written.map_err(|failed| failed.error)? >= needed).ok_or(Error::NotFound)
 }
 
 /// Records that this session's run succeeded. The record is committed atomically with any changes that the
-/// closure left uncommitted. Returns `NotFound` if the last run in the ledger does not belong to this session.
-pub(super) async fn commit_success<D: Driver<C>, C>(conn: &mut C, rows: Rows<'_>) -> QueryResult<()> {
-    let end = &sql::end(rows, None);
-    // Don't retry if the server rolled back the transaction. The retry would record a success although the closure's
-    // writes are gone.
-    let written = retry!(D, conn, RetryOn::UnreadableError, write_end::<D, C>(conn, rows, end).await);
-    if written.map_err(|failed| failed.error)? == 0 {
-        return Err(Error::NotFound);
-    }
+/// closure left uncommitted. Returns `NotFound` if the last run in the ledger does not belong to this session, or if
+/// `flags` are given and the run's own row does not have them.
+pub(super) async fn commit_success<D: Driver<C>, C>(
+    conn: &mut C,
+    rows: Rows<'_>,
+    flags: Option<u64>,
+) -> QueryResult<()> {
+    let (end, needed) = match flags {
+        Some(flags) => (sql::end_if_flagged(rows, flags), rows.count()),
+        None => (sql::end(rows, None), 1),
+    };
+    write_in_transaction::<D, C>(conn, rows, &end, needed).await?;
     let Err(first) = commit::<D, C>(conn).await else { return Ok(()) };
     D::clear_cache(conn);
     // A second `COMMIT` that succeeds proves nothing, because it may have had nothing to commit. The first `COMMIT` may
@@ -128,20 +149,22 @@ pub(super) async fn commit_success<D: Driver<C>, C>(conn: &mut C, rows: Rows<'_>
 /// Returns whether the ledger shows an end for this session's run. Returns `None` if the ledger can't be read, or if
 /// its last run does not belong to this session.
 pub(super) async fn has_own_run_ended<D: Driver<C>, C>(conn: &mut C, rows: Rows<'_>) -> Option<bool> {
-    let rows = read::<D, C>(conn, &sql::read(rows)).await.ok()?;
-    rows.iter().filter(|row| row.is_from_this_session()).map(Row::has_ended).max()
+    read_own_run::<D, C>(conn, rows).await.ok()?.iter().map(Row::has_ended).max()
+}
+
+/// Returns those of `rows` whose last run belongs to this session, or `NotFound` if there are none.
+pub(super) async fn read_own_run<D: Driver<C>, C>(conn: &mut C, rows: Rows<'_>) -> QueryResult<Vec<Row>> {
+    let mut rows = read::<D, C>(conn, &sql::read(rows)).await.map_err(|failed| failed.error)?;
+    rows.retain(Row::is_from_this_session);
+    if rows.is_empty() { Err(Error::NotFound) } else { Ok(rows) }
 }
 
 /// Rolls back any changes that raw SQL in the closure left uncommitted, and records that this session's run failed.
 ///
-/// Returns `NotFound` if the last run in the ledger does not belong to this session. Nothing is rolled back in that
-/// case, because the closure may have replaced the connection with one that has a different session.
+/// Call this only after [`read_own_run`] has succeeded, because the closure may have replaced the connection with one
+/// that has a different session, whose transaction must not be rolled back.
 pub(super) async fn commit_failure<D: Driver<C>, C>(conn: &mut C, rows: Rows<'_>, error: &str) -> QueryResult<()> {
     let end = &sql::end(rows, Some(error));
-    if !read::<D, C>(conn, &sql::read(rows)).await.map_err(|failed| failed.error)?.iter().any(Row::is_from_this_session)
-    {
-        return Err(Error::NotFound);
-    }
     let written = retry!(D, conn, RetryOn::Rollback, write_failure::<D, C>(conn, rows, end).await);
     match written.map_err(|failed| failed.error)? {
         0 => Err(Error::NotFound),
@@ -151,17 +174,17 @@ pub(super) async fn commit_failure<D: Driver<C>, C>(conn: &mut C, rows: Rows<'_>
 
 async fn write_failure<D: Driver<C>, C>(conn: &mut C, rows: Rows<'_>, end: &Fragment) -> QueryResult<usize> {
     roll_back::<D, C>(conn).await?;
-    let written = write_end::<D, C>(conn, rows, end).await?;
+    let written = write_own_run::<D, C>(conn, rows, end).await?;
     commit::<D, C>(conn).await.map(|()| written)
 }
 
-/// Executes the `UPDATE` that ends a run, and returns the number of rows that it matched.
+/// Executes an `UPDATE` of this session's run, and returns the number of rows that it matched.
 ///
 /// If `KILL QUERY` interrupts an `UPDATE`, MariaDB 11.8 may report zero rows instead of an error. So after zero rows,
 /// the statement is retried if the ledger still has a row of this session.
-async fn write_end<D: Driver<C>, C>(conn: &mut C, rows: Rows<'_>, end: &Fragment) -> QueryResult<usize> {
+async fn write_own_run<D: Driver<C>, C>(conn: &mut C, rows: Rows<'_>, update: &Fragment) -> QueryResult<usize> {
     for pause in pauses() {
-        let written = D::change(conn, end.clone()).await?;
+        let written = D::change(conn, update.clone()).await?;
         if written > 0 || !D::rows(conn, sql::read(rows)).await?.iter().any(Row::is_from_this_session) {
             return Ok(written);
         }

@@ -6,7 +6,7 @@ use super::{
     error::JobError,
     ledger::{self, server_time},
     outcome::JobState,
-    row,
+    row::{self, Row},
     singleton::SingletonJob,
     sql::{self, Rows},
 };
@@ -23,16 +23,27 @@ impl SingletonJob {
     /// Makes the job due by marking its last run as waived. A waived run does not delay the next run.
     pub(super) async fn waive_last_run<D: Driver<C>, C>(&self, conn: &mut C) -> Result<(), JobError> {
         self.begin_maintenance::<D, C>(conn).await?;
+        let snapshot = self.committed_snapshot::<D, C>(conn).await?;
         // A waiver in the job row would also make the job's period and all its other keys due.
-        let rows = Rows { with_job_row: self.key.is_none(), ..self.rows() };
-        let Err(failed) = ledger::update::<D, C>(conn, &sql::make_due(rows)).await else { return Ok(()) };
-        // The error may mean a missing table or a missing privilege, so try to read the table. If that works, only a
-        // privilege is missing, and we return the server's error, which names the privilege.
-        if failed.is_missing_table() {
-            let autocommits = self.snapshot::<D, C>(conn).await?.autocommits();
-            ledger::end_read::<D, C>(conn, autocommits).await.map_err(|failed| self.ledger_error(failed))?;
+        let mut rows = Rows { with_job_row: self.key.is_none(), ..self.rows() };
+        let waived = if self.key.is_some() { &snapshot.key } else { &snapshot.job };
+        if waived.as_ref().is_some_and(Row::may_be_in_transaction) {
+            self.refuse_if_running::<D, C>(conn).await?;
         }
-        Err(self.write_error(failed))
+        // Don't wait for the period row. It inherits the waiver from the job row.
+        if self.key.is_none()
+            && snapshot.last_period().is_some_and(Row::may_be_in_transaction)
+            && self.running_session::<D, C>(conn).await?.is_some()
+        {
+            rows.key = None;
+        }
+        let waived = ledger::update::<D, C>(conn, &sql::make_due(rows), snapshot.autocommits()).await;
+        waived.map_err(|failed| self.write_error(failed))
+    }
+
+    pub(super) async fn refuse_if_running<D: Driver<C>, C>(&self, conn: &mut C) -> Result<(), JobError> {
+        let Some(session) = self.running_session::<D, C>(conn).await? else { return Ok(()) };
+        Err(JobError::RunInProgress { job: self.name().clone(), key: self.key.clone(), session })
     }
 
     pub(super) async fn remove_keys<D: Driver<C>, C>(&self, conn: &mut C, age: Duration) -> Result<u64, JobError> {
@@ -79,9 +90,10 @@ impl SingletonJob {
 
     /// Validates the options and prepares the session for a write to the ledger. The write will be committed, so this
     /// method refuses an open transaction, or commits it in a session without autocommit. A run does the same.
-    async fn begin_maintenance<D: Driver<C>, C>(&self, conn: &mut C) -> Result<(), JobError> {
+    pub(super) async fn begin_maintenance<D: Driver<C>, C>(&self, conn: &mut C) -> Result<(), JobError> {
         self.check_values()?;
         acquire::check::<D, C>(conn, self.name())?;
-        Ok(check_without_lock::<D, C>(conn, self.name()).await.map_err(|failed| self.ledger_error(failed))??)
+        check_without_lock::<D, C>(conn, self.name()).await.map_err(|failed| self.ledger_error(failed))??;
+        Ok(())
     }
 }

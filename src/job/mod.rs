@@ -10,7 +10,8 @@
 // * The *job's lock* is the lock that all keys of a job share. With `lock_per_key`, each key also has a *key lock*.
 // * A run is *abandoned* if the ledger shows no end for it and its session no longer holds its lock.
 // * An *attempt* is the first run for a period, key or interval, or a retry of that run. When the last allowed attempt
-//   has failed or was abandoned, the job is *given up* for that period, key or interval.
+//   has failed or was abandoned, the job is *given up* for that period, key or interval. A run that has committed a
+//   part of its work is always the last attempt.
 // * A run is *waived* when `make_due` has been called since its start. A waived run does not delay the next run.
 // * The ledger is *upgraded* if it has the six columns from `tracked_run` to `waived_run`. Any ledger can be read, but
 //   jobs run only on an upgraded one.
@@ -27,7 +28,8 @@
 //    certainly not due. If the lock is busy, `contention` finds out whether its holder is doing the same work.
 // 2. With the lock held, `start` reads the ledger again, decides whether the job is due, and commits the start of the
 //    run.
-// 3. The closure runs. `run_transaction` first begins a transaction (see `section::shared_transaction`).
+// 3. The closure runs. `run_transaction` first begins a transaction (see `section::shared_transaction`), and
+//    sets a flag in it that only a commit can store (see `flags`).
 // 4. `end` commits the end of the run, together with that transaction, and then the lock is released.
 //
 // # The other modules
@@ -35,7 +37,7 @@
 // `error_text` and `redaction` prepare a closure's error for the ledger.
 // `sql` builds the statements, and `ledger` executes, retries and commits them. `row` interprets one row, with the help
 // of `flags` and `server_time`, and `snapshot` combines the rows of one job. `due` and `period` compute when a job is
-// due, without any I/O. `status`, `monitor` and `maintenance` implement the operations that don't run the job.
+// due, without any I/O. `status`, `monitor`, `maintenance` and `mark_done` implement the operations that don't run the job.
 // `singleton`, `outcome` and `error` define the public types.
 
 #[cfg(feature = "blocking")]
@@ -49,6 +51,7 @@ mod error_text;
 mod flags;
 mod ledger;
 mod maintenance;
+mod mark_done;
 pub(crate) mod monitor;
 #[cfg(feature = "async")]
 pub(crate) mod nonblocking;

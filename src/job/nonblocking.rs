@@ -14,6 +14,7 @@ use crate::{
     job,
     lock::{
         nonblocking::{
+            NamedLock,
             cancel::{AsyncAccess, disarm_poison, poison_on_drop},
             keep_alive::keep_alive_while,
             section::{self, ActiveSection},
@@ -104,7 +105,7 @@ impl SingletonJob {
     /// `named-lock` program, and is not part of the public API.
     #[cfg(feature = "cli")]
     #[doc(hidden)]
-    pub fn also_lock(mut self, lock: crate::lock::nonblocking::NamedLock) -> Self {
+    pub fn also_lock(mut self, lock: NamedLock) -> Self {
         self.0.second_lock = Some(lock.into());
         self
     }
@@ -238,7 +239,8 @@ impl SingletonJob {
 
     /// Runs the job like [`run`](Self::run), and commits the writes of `work` in one transaction with the record of its
     /// success, so that they take effect exactly once. See the blocking
-    /// [`SingletonJob::run_transaction`](crate::job::SingletonJob::run_transaction) for details.
+    /// [`SingletonJob::run_transaction`](crate::job::SingletonJob::run_transaction) for details. A run takes 24 round
+    /// trips, and two more for a period or a key.
     ///
     /// If the future is dropped, the session is [closed](crate::nonblocking#cancellation). The writes and the record
     /// are then either both stored or both rolled back.
@@ -385,6 +387,25 @@ impl SingletonJob {
             let mut conn = poison_on_drop(conn);
             let result = self.0.waive_last_run::<Nonblocking, C>(&mut conn).await;
             disarm_poison(conn, result)
+        }
+    }
+
+    /// Records a success without running anything. See the blocking
+    /// [`SingletonJob::mark_done`](crate::job::SingletonJob::mark_done) for details.
+    ///
+    /// If the future is dropped before it completes, the connection is closed.
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as the blocking version.
+    #[expect(clippy::manual_async_fn, reason = "`Send` is part of the signature, also for generic callers")]
+    pub fn mark_done<C: AnyConnection>(&self, conn: &mut C) -> impl Future<Output = Result<(), JobError>> + Send {
+        async move {
+            let mut preparing = poison_on_drop(&mut *conn);
+            let lock = self.0.prepare_mark::<Nonblocking, C>(&mut preparing).await;
+            let lock = NamedLock::from(disarm_poison(preparing, lock)?);
+            let job = self.0.clone();
+            lock.run(conn, async move |conn| job.record_done::<Nonblocking, C>(conn).await).await
         }
     }
 

@@ -44,8 +44,8 @@ pub enum JobOutcome<T> {
     Busy(Option<SessionInfo>),
     /// The job is not due. The closure has not run.
     ///
-    /// **`NotDue` does not mean that the job has succeeded.** The job may be waiting for a retry. A job that is [given
-    /// up](JobStatus::given_up) also returns `NotDue`, unless you set
+    /// **`NotDue` does not mean that the job has succeeded.** The job may be waiting for a retry. A job that has used
+    /// up its attempts also returns `NotDue`, unless you set
     /// [`fail_if_given_up`](crate::job::SingletonJob::fail_if_given_up).
     NotDue {
         /// When the job is due next, according to the server's clock. `None` if the job has succeeded for this key, or
@@ -107,8 +107,8 @@ pub struct JobStatus {
     pub connection_id: ConnectionId,
     /// When the last successful run ended.
     ///
-    /// Of consecutive runs that version 0.1 of this crate recorded, `last_success` and `failures` include only the
-    /// last, because the ledger has no record of how the others ended.
+    /// Of consecutive runs that were stored without the columns of the ledger's upgrade, `last_success` and `failures`
+    /// include only the last, because the ledger has no record of how the others ended.
     pub last_success: Option<SystemTime>,
     /// The number of runs that failed or were abandoned since the last successful run.
     pub failures: u64,
@@ -116,11 +116,15 @@ pub struct JobStatus {
     /// allowed for the same period, key or interval.
     ///
     /// `given_up` stays true until the next run starts, or until you call
-    /// [`make_due`](crate::job::SingletonJob::make_due).
+    /// [`make_due`](crate::job::SingletonJob::make_due) or [`mark_done`](crate::job::SingletonJob::mark_done).
     ///
-    /// If a version of this crate before 0.2.1 recorded the run, the ledger does not show whether it was the last
-    /// attempt. `given_up` then depends only on the options of the job on which you call `status`.
+    /// If the stored run does not show whether it was the last attempt, `given_up` depends only on the options of the
+    /// job on which you call `status`.
     pub given_up: bool,
+    /// Whether the job is given up because the run had [committed a part of its
+    /// work](crate::docs::jobs#a-partly-committed-run). Check the data, and then call
+    /// [`make_due`](crate::job::SingletonJob::make_due) or [`mark_done`](crate::job::SingletonJob::mark_done).
+    pub committed_early: bool,
 }
 
 /// The state of a run.
@@ -132,7 +136,7 @@ pub enum JobState {
     /// The ledger shows no end for the run, but its session no longer holds the lock. Either its process or its session
     /// was killed, or its end could not be recorded. If only the session was killed, the closure may still be running.
     Abandoned,
-    /// The closure returned `Ok`.
+    /// The closure returned `Ok`, or [`mark_done`](crate::job::SingletonJob::mark_done) has recorded a success.
     #[non_exhaustive]
     Succeeded {
         /// When the run ended.
@@ -144,7 +148,7 @@ pub enum JobState {
     Failed {
         /// When the run ended.
         ended: SystemTime,
-        /// The first 1,000 characters of the error's text, without the passwords of URLs.
+        /// The first 1,000 characters of the error's text, without the passwords and the query values of URLs.
         error: String,
     },
 }

@@ -10,7 +10,7 @@ use std::{
 pub(super) const PERIOD_KEY: &str = "#named-lock:period";
 
 /// The longest time by which a call may be early and still count for the next period.
-const MAX_TOLERANCE: Duration = Duration::from_secs(10);
+pub(super) const MAX_TOLERANCE: Duration = Duration::from_secs(10);
 
 /// The schedule of a job with `once_per`. `length` and `offset` are whole milliseconds, and `offset` is less than
 /// `length`.
@@ -24,11 +24,16 @@ impl Periods {
     /// Returns the period that a call at `time` counts for. A call shortly before the end of a period counts for the
     /// next period, because timers may fire a little early.
     pub(super) fn at(self, time: SystemTime) -> Range<SystemTime> {
-        let time = time + MAX_TOLERANCE.min(self.length / 10);
+        let time = time + self.tolerance();
         let since_first = time.duration_since(UNIX_EPOCH).unwrap_or_default() + self.length - self.offset;
         let whole = since_first.as_millis() / self.length.as_millis() * self.length.as_millis();
         let end = UNIX_EPOCH + self.offset + Duration::from_millis(whole as u64);
         end - self.length..end
+    }
+
+    /// Returns how early a call may be and still count for the next period.
+    pub(super) fn tolerance(self) -> Duration {
+        MAX_TOLERANCE.min(self.length / 10)
     }
 
     /// Returns the period of this schedule that a past run counts for. `recorded` is the schedule that the run used, if

@@ -95,6 +95,18 @@ impl SingletonJob {
         Rows { job: self.name().as_str(), with_job_row: true, key }
     }
 
+    /// Returns the run's *own row*: the row of its key or period, or else the job row.
+    pub(super) fn own_row(&self) -> Rows<'_> {
+        Rows { with_job_row: self.rows().key.is_none(), ..self.rows() }
+    }
+
+    /// Returns whether the transaction of `run_transaction` also records the success in the job row. Other keys may
+    /// update that row during the run, and under snapshot isolation, such a conflict rolls the transaction back. So the
+    /// row is included only if it decides when the job is due.
+    pub(super) fn commits_job_row_with_work(&self) -> bool {
+        self.policy.interval.is_some()
+    }
+
     /// Returns the row with the last run for this job's key, periods or interval. For a job with none of these options,
     /// returns the row that represents the job as a whole.
     pub(super) fn relevant_row<'a>(&self, snapshot: &'a Snapshot) -> Option<&'a Row> {
@@ -154,16 +166,16 @@ impl SingletonJob {
         if !self.has_ledger() || !matches!(D::depth(conn), Ok(0)) {
             return Ok(false);
         }
-        match check_without_lock::<D, C>(conn, self.name()).await {
+        let autocommits = match check_without_lock::<D, C>(conn, self.name()).await {
             // The server may have rolled back the application's transaction instead of committing it. Report the error
             // now, because the next commit would succeed and hide the loss.
             Err(failed) if failed.number.is_some() => return Err(self.ledger_error(failed).into()),
             // A failure without an error number will occur again when we go on to use the lock, and is reported then.
             Err(_) => return Ok(false),
-            Ok(checked) => checked.map_err(JobError::from)?,
-        }
+            Ok(checked) => checked.map_err(JobError::from)?.autocommit,
+        };
         let Ok(snapshot) = self.snapshot::<D, C>(conn).await else { return Ok(false) };
-        if ledger::end_read::<D, C>(conn, snapshot.autocommits()).await.is_err() {
+        if ledger::end_read::<D, C>(conn, autocommits).await.is_err() {
             return Ok(false);
         }
         self.check_format(&snapshot)?;
@@ -173,7 +185,7 @@ impl SingletonJob {
         if self.has_key_lock && self.wait.is_none() && snapshot.key.as_ref().is_some_and(|row| !row.has_ended()) {
             self.skip_if_running::<D, C>(conn).await?;
         }
-        Ok(snapshot.autocommits())
+        Ok(autocommits)
     }
 
     /// Returns a [`Skip`] if `snapshot`, which was read without holding the lock, proves that the job is not due.
@@ -220,7 +232,8 @@ impl SingletonJob {
     }
 
     /// Returns the [`Skip`] for a job that is not due. If the job is given up (its last allowed attempt did not
-    /// succeed), this method also logs the error `GivenUp`. With `fail_if_given_up`, it returns that error instead.
+    /// succeed), this method also logs the error `GivenUp`. It returns that error instead if the job has
+    /// `fail_if_given_up`, or if the run has committed a part of its work, because no option has asked for that case.
     /// The caller must have ruled out that the last run is still running.
     pub(super) fn not_due(&self, snapshot: &Snapshot, next: Option<SystemTime>) -> Skip {
         if let Some(other) = self.shorter_schedule(snapshot) {
@@ -229,9 +242,9 @@ impl SingletonJob {
         if let Some(past) =
             self.relevant_row(snapshot).and_then(Row::past_run).filter(|&past| self.policy.gives_up(past))
         {
-            let error =
-                JobError::GivenUp { job: self.name().clone(), key: self.key.clone(), attempts: past.attempt, next };
-            if self.fails_if_given_up {
+            let (job, key, committed_early) = (self.name().clone(), self.key.clone(), past.committed_early);
+            let error = JobError::GivenUp { job, key, attempts: past.attempt, next, committed_early };
+            if self.fails_if_given_up || committed_early {
                 return error.into();
             }
             warn!(target: TARGET, "{error}");
@@ -259,14 +272,22 @@ impl SingletonJob {
 
     /// Returns [`Skip::Busy`] if the job's last run is still running.
     pub(super) async fn skip_if_running<D: Driver<C>, C>(&self, conn: &mut C) -> Result<(), Skip> {
+        self.running_session::<D, C>(conn).await?.map_or(Ok(()), |holder| Err(Skip::Busy(Some(holder))))
+    }
+
+    /// Returns the session of the job's last run, if that run is still in progress.
+    pub(super) async fn running_session<D: Driver<C>, C>(
+        &self,
+        conn: &mut C,
+    ) -> Result<Option<Box<SessionInfo>>, JobError> {
         let holder = match self.last_run::<D, C>(conn).await? {
             Some(run) if run.state == JobState::Running => {
-                Some(describe_session::<D, C>(conn, run.connection_id).await.map_err(JobError::from)?)
+                Some(describe_session::<D, C>(conn, run.connection_id).await?)
             }
             _ => None,
         };
         ledger::end_read::<D, C>(conn, false).await.map_err(|failed| self.ledger_error(failed))?;
-        holder.map_or(Ok(()), |holder| Err(Skip::Busy(Some(holder.for_error()))))
+        Ok(holder.map(SessionInfo::for_error))
     }
 
     /// Returns the copy of the job that `run_kept_alive` runs. Its pings keep the session from being idle, so an idle

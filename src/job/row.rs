@@ -127,6 +127,22 @@ impl Row {
         self.ended.is_some()
     }
 
+    /// Returns when the run ended, if it succeeded.
+    pub(super) fn succeeded_at(&self) -> Option<SystemTime> {
+        self.ended.filter(|_| self.error.is_none()).map(|ended| ended.0)
+    }
+
+    /// Returns whether the run has committed a part of its work, and has not succeeded so far.
+    pub(super) fn has_committed_early(&self) -> bool {
+        self.succeeded_at().is_none() && self.flags().is_some_and(|flags| flags.has_committed)
+    }
+
+    /// Returns whether the row belongs to the transaction of a `run_transaction`, provided that the run is still in
+    /// progress. A write to the row would then wait for the run, or make it fail.
+    pub(super) fn may_be_in_transaction(&self) -> bool {
+        !self.has_ended() && self.flags().is_some_and(|flags| flags.is_in_transaction)
+    }
+
     /// Returns whether the run seems to start in the future, which means that the server's clock was set back.
     pub(super) fn is_in_future(&self) -> bool {
         self.counts_from > self.reader.now
@@ -181,8 +197,8 @@ impl Row {
             untracked => self.tracked.attempt.unwrap_or(0).saturating_add(untracked),
         };
         let took = self.ended.and_then(|ended| ended.0.duration_since(self.started.0).ok()).unwrap_or_default();
-        let periods = self.periods();
-        let past = PastRun { started: self.started.0, counts_from: self.counts_from.0, took, end, attempt, periods };
+        let (started, counts_from, committed_early) = (self.started.0, self.counts_from.0, self.has_committed_early());
+        let past = PastRun { started, counts_from, took, end, committed_early, attempt, periods: self.periods() };
         (self.tracked.waived_run != Some(self.runs)).then_some(past)
     }
 
@@ -211,6 +227,7 @@ impl Row {
             last_success: succeeded.or(self.tracked.succeeded.map(|time| time.0)),
             failures: failures.or(self.tracked.failures).unwrap_or(0),
             given_up,
+            committed_early: given_up && self.has_committed_early(),
         }
     }
 }

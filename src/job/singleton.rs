@@ -108,7 +108,8 @@ use crate::{error::NamedLockError, lock::NamedLock, name::LockName};
 /// If `KILL QUERY` interrupts the waiting commit, the server may roll back your changes without reporting an error.
 ///
 /// If the closure leaves a Diesel transaction open, or a raw one in a session with autocommit, the transaction is
-/// rolled back and the run returns [`TransactionLeftOpen`](NamedLockError::TransactionLeftOpen). Inside Diesel's test
+/// rolled back and the run returns [`TransactionLeftOpen`](NamedLockError::TransactionLeftOpen). Such a run of `run` is
+/// not retried. Inside Diesel's test
 /// transaction, a job commits nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 #[must_use = "a `SingletonJob` does nothing until it is run"]

@@ -126,6 +126,10 @@ pub(super) struct Rows<'a> {
 }
 
 impl Rows<'_> {
+    pub(super) fn count(self) -> usize {
+        self.keys().count()
+    }
+
     fn keys(self) -> impl Iterator<Item = Fragment> {
         self.with_job_row.then(|| raw("x''")).into_iter().chain(self.key.map(bytes))
     }
@@ -232,7 +236,31 @@ fn select(unflagged_key_runs: Fragment, rest: Fragment) -> Fragment<RowSqlType> 
 
 /// Records the start of a run in `rows`, and inserts the rows that don't exist yet.
 pub(super) fn start(rows: Rows<'_>, start: &Start) -> Fragment {
-    let [of_job, of_key] = start.values.each_ref().map(|values| start_columns(start, values));
+    write_rows(rows, start.values.each_ref().map(|values| start_columns(start, values)))
+}
+
+/// Records a run that succeeds at once. A single statement does that, so that no crash can leave an abandoned run.
+pub(super) fn succeeded_run(rows: Rows<'_>, start: &Start) -> Fragment {
+    let mut columns = start.values.each_ref().map(|values| start_columns(start, values));
+    for (row, columns) in columns.iter_mut().enumerate() {
+        let holds_schedule = row == 1 && rows.key == Some(PERIOD_KEY);
+        for (name, value) in columns {
+            match *name {
+                "ended_at" | "succeeded_at" => *value = Some(raw(NOW)),
+                "failures" => *value = Some(number(0)),
+                "key_lock" if !holds_schedule => *value = Some(raw("NULL")),
+                _ => {}
+            }
+        }
+    }
+    write_rows(rows, columns)
+}
+
+/// The names of columns, with their values. `None` keeps the stored value, or uses the default in a new row.
+type Columns = Vec<(&'static str, Option<Fragment>)>;
+
+/// Inserts or updates `rows`, with the columns for the job row and those for the key row or period row.
+fn write_rows(rows: Rows<'_>, [of_job, of_key]: [Columns; 2]) -> Fragment {
     let names = list(of_job.iter().map(|(name, _)| raw(name)));
     let columns = rows.with_job_row.then_some(&of_job).into_iter().chain([&of_key]);
     let inserts = rows.keys().zip(columns).map(|(key, columns)| {
@@ -252,9 +280,8 @@ pub(super) fn start(rows: Rows<'_>, start: &Start) -> Fragment {
     )
 }
 
-/// Returns the columns that the start of a run writes, with their values. `None` keeps the stored value, or uses the
-/// default in a new row.
-fn start_columns(start: &Start, values: &Values) -> Vec<(&'static str, Option<Fragment>)> {
+/// Returns the columns that the start of a run writes.
+fn start_columns(start: &Start, values: &Values) -> Columns {
     let at = start.at.map_or(raw(NOW), time);
     vec![
         ("runs", Some(number(values.runs))),
@@ -287,6 +314,22 @@ pub(super) fn end(rows: Rows<'_>, error: Option<&str>) -> Fragment {
         "UPDATE named_lock_ledger SET ?ended_at = UTC_TIMESTAMP(6), error = ? WHERE ? AND connection_id = CONNECTION_ID()",
         [tracked, error.map_or(raw("NULL"), bytes), rows.filter()],
     )
+}
+
+/// Stores `flags` in the row of this session's run, unless `make_due` has waived the run.
+pub(super) fn set_flags(row: Rows<'_>, flags: u64) -> Fragment {
+    sql(
+        "UPDATE named_lock_ledger SET waived_run = IF(waived_run = runs, runs, ?) \
+         WHERE ? AND connection_id = CONNECTION_ID()",
+        [number(flags), row.filter()],
+    )
+}
+
+/// Records a success like [`end`], but matches the run's own row only if the write of [`set_flags`] is still there. A
+/// cluster can roll a transaction back without reporting that, and without removing its savepoints.
+pub(super) fn end_if_flagged(rows: Rows<'_>, flags: u64) -> Fragment {
+    let own_key = rows.key.map_or(raw("x''"), bytes);
+    sql("? AND (job_key <> ? OR waived_run IN (runs, ?))", [end(rows, None), own_key, number(flags)])
 }
 
 /// Copies the result of a key's run to the job row. `key_lock` is the lock that the run held. The statement always

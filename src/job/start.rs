@@ -35,6 +35,8 @@ pub(super) struct Started {
     pub(super) run: JobRun,
     /// Whether the start was also written to the job row.
     pub(super) is_in_job_row: bool,
+    /// The encoded [flags](RunFlags::committed) with which the run's own row shows that the run has committed.
+    pub(super) committed_flags: u64,
 }
 
 impl SingletonJob {
@@ -51,13 +53,15 @@ impl SingletonJob {
             None => (self.read_if_due::<D, C>(conn, autocommits).await?, None),
         };
         let is_in_job_row = self.depends_on_job_row() || !self.has_periods::<D, C>(conn, &snapshot).await?;
-        let values = self.start_values(&snapshot);
+        let values = self.start_values(&snapshot, self.shares_transaction::<D, C>(conn));
         let period = self.policy.periods().zip(at).map(|(periods, at)| periods.at(at));
-        let run = JobRun { period, key: self.key.clone(), attempt: values[usize::from(self.key.is_some())].attempt };
+        let own = &values[usize::from(self.rows().key.is_some())];
+        let run = JobRun { period, key: self.key.clone(), attempt: own.attempt };
+        let committed_flags = own.flags.committed().encode(own.runs);
         let rows = Rows { with_job_row: is_in_job_row, ..self.rows() };
         let start = sql::start(rows, &Start { at, host: ledger::host(), values });
-        ledger::write::<D, C>(conn, &start, snapshot.autocommits()).await.map_err(|failed| self.write_error(failed))?;
-        Ok(Started { run, is_in_job_row })
+        ledger::write::<D, C>(conn, &start, autocommits).await.map_err(|failed| self.write_error(failed))?;
+        Ok(Started { run, is_in_job_row, committed_flags })
     }
 
     /// Unpacks the result of the section that held the [`start_lock`](Self::start_lock). An error of that section is
@@ -67,7 +71,8 @@ impl SingletonJob {
         section.error.map_or(Ok(started), |error| Err(self.connection_error(error.into()).into()))
     }
 
-    /// Begins the transaction of `run_transaction`, after the start has been committed.
+    /// Begins the transaction of `run_transaction`, after the start has been committed. The transaction's first write
+    /// is the flag [`has_committed`](RunFlags::has_committed).
     pub(super) async fn begin_work<D: Driver<C>, C>(
         &self,
         conn: &mut C,
@@ -77,10 +82,14 @@ impl SingletonJob {
         if !self.shares_transaction::<D, C>(conn) {
             return Ok(());
         }
-        let Err(source) = tracker.begin_transaction::<D, C>(conn).await else { return Ok(()) };
+        let begun = match tracker.begin_transaction::<D, C>(conn).await {
+            Ok(()) => ledger::set_flags::<D, C>(conn, self.own_row(), started.committed_flags).await,
+            failed => failed,
+        };
+        let Err(source) = begun else { return Ok(()) };
         tracker.roll_back_transaction::<D, C>(conn, None).await;
         let error = self.connection_error(source);
-        self.record_failure::<D, C>(conn, started, error.to_string()).await;
+        self.record_failure::<D, C>(conn, started, &error.to_string(), false).await;
         Err(error)
     }
 
@@ -148,7 +157,7 @@ impl SingletonJob {
     }
 
     /// Returns the values that the start of a run writes: first for the job row, then for the key row or period row.
-    fn start_values(&self, snapshot: &Snapshot) -> [Values; 2] {
+    pub(super) fn start_values(&self, snapshot: &Snapshot, shares_transaction: bool) -> [Values; 2] {
         // A NULL in `key_lock` stands for the lock that has the job's name.
         let lock = Some(self.lock_name()).filter(|lock| lock != self.name());
         let next_run = |row: Option<&Row>| row.map_or(1, |row| row.runs.saturating_add(1));
@@ -164,6 +173,8 @@ impl SingletonJob {
                 is_for_period: self.policy.period.is_some(),
                 is_last_if_failed: can_give_up && self.policy.is_last_if_failed(attempt),
                 is_last_if_abandoned: can_give_up && self.policy.is_last_attempt(attempt),
+                is_in_transaction: shares_transaction,
+                has_committed: false,
             };
             Values {
                 runs: next_run(row),
@@ -174,9 +185,13 @@ impl SingletonJob {
                 flags,
             }
         };
+        let for_job_row = |mut values: Values| {
+            values.flags.is_in_transaction &= self.commits_job_row_with_work();
+            values
+        };
         let Some(periods) = self.policy.periods() else {
             return [
-                values_after(snapshot.job.as_ref(), self.depends_on_job_row()),
+                for_job_row(values_after(snapshot.job.as_ref(), self.depends_on_job_row())),
                 values_after(snapshot.key.as_ref(), true),
             ];
         };
@@ -189,7 +204,7 @@ impl SingletonJob {
             failures: Some(last.map_or(0, |last| last.failures)),
             ..values_after(snapshot.last_period(), true)
         };
-        [values.clone(), Values { key_lock: Some(periods.encode()), ..values }]
+        [for_job_row(values.clone()), Values { key_lock: Some(periods.encode()), ..values }]
     }
 
     /// Returns the number of abandoned runs that this start adds to the failures in `row`.

@@ -100,10 +100,11 @@ impl LockTracker {
             Err(NamedLockError::OpenTransaction { depth, .. }) if request.reentrant => self.outer_depth = depth,
             checked => checked?,
         }
-        let is_first = D::prepare_for_section(conn);
+        D::clear_cache_if_failed(conn);
+        let is_first = D::start_watching(conn);
         let acquired = self.acquire_all::<D, C>(conn, request).await;
         if is_first {
-            D::after_first_acquire(conn);
+            D::after_first_query(conn);
         }
         let acquired = match acquired {
             // A busy lock means nothing on the wrong server, so a refusal replaces the timeout.

@@ -52,7 +52,7 @@ pub(crate) mod refusal;
 mod release;
 mod several;
 #[cfg(feature = "job")]
-mod shared_transaction;
+pub(crate) mod shared_transaction;
 mod slots;
 #[cfg(test)]
 mod tests;

@@ -69,8 +69,14 @@ pub(super) fn watch_from_now<D: Driver<C>, C>(conn: &mut C, state: SessionState)
     D::with_history(conn, |history| history.has_no_raw_transaction = state.autocommit);
 }
 
+/// Queries the session's state. This may be the crate's first query on the connection, as it is for a job that is never
+/// due, so it starts to watch the connection. Later calls can then rule a transaction out without MySQL's test.
 pub(crate) async fn read_state<D: Driver<C>, C>(conn: &mut C) -> Result<SessionState, Failed> {
+    let is_first = D::start_watching(conn);
     let read = query_with_retry::<D, C, _>(conn, &with_state::<D, C, _>(&Ping)).await;
+    if is_first {
+        D::after_first_query(conn);
+    }
     read.map(|((), state)| state).map_err(|error| Failed { number: None, error })
 }
 

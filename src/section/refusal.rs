@@ -132,19 +132,20 @@ pub(crate) fn needs_other_connection<D: Driver<C>, C>(conn: &mut C, error: &Name
 }
 
 /// Prepares for statements that a job or a migration sends without its lock. The inner error refuses the connection, as
-/// a section would, if it has switched to a socket or is inside a raw transaction.
+/// a section would, if it has switched to a socket or is inside a raw transaction. Otherwise returns the session's
+/// state.
 #[cfg(any(feature = "job", feature = "migrations"))]
 pub(crate) async fn check_without_lock<D: Driver<C>, C>(
     conn: &mut C,
     name: &LockName,
-) -> Result<Result<(), NamedLockError>, Failed> {
+) -> Result<Result<SessionState, NamedLockError>, Failed> {
     // Check the transport before the test for a transaction, which may send a `SET`.
     let state = raw_transaction::read_state::<D, C>(conn).await?;
     if transport::has_switched::<D, C>(conn, state, 0).await.map_err(|error| Failed { number: None, error })? {
         return Ok(Err(NamedLockError::SwitchedToSocket { name: name.clone() }));
     }
     if raw_transaction::commit_unless_raw::<D, C>(conn, state).await? {
-        return Ok(Ok(()));
+        return Ok(Ok(state));
     }
     discard_if_pooled::<D, C>(conn).await;
     Ok(Err(NamedLockError::OpenTransaction { name: name.clone(), depth: 0 }))

@@ -24,9 +24,11 @@ pub(crate) mod nonce;
 pub(crate) mod release;
 pub(crate) mod session;
 pub(crate) mod several;
+#[cfg(feature = "job")]
+pub(crate) mod shared_transaction;
 pub(crate) mod slots;
 pub(crate) mod state;
-#[cfg(any(feature = "job", feature = "migrations"))]
+#[cfg(feature = "migrations")]
 pub(crate) mod tokens;
 pub(crate) mod transport;
 

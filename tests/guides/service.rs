@@ -6,11 +6,17 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind},
     sync::mpsc,
     thread::{self, JoinHandle},
+    time::Duration,
 };
 
-use diesel::{connection::SimpleConnection, prelude::*, r2d2::Pool, sql_query};
+use diesel::{
+    connection::{InstrumentationEvent, SimpleConnection},
+    prelude::*,
+    r2d2::{self, CustomizeConnection, Pool},
+    sql_query,
+};
 use diesel_named_lock::{
-    job::{JobOutcome, SingletonJob},
+    job::{JobOutcome, JobState, SingletonJob},
     migration::{MIGRATIONS, MigrationExt},
 };
 use testkit::{
@@ -84,6 +90,70 @@ fn rows_are_not_copied_twice_if_the_server_finishes_the_statement_of_a_killed_ho
     assert_free_soon(lock.as_str());
     assert_eq!(tick(&other_host, copy).unwrap(), JobOutcome::Ran(1));
     assert_eq!(number(&mut conn, "SELECT COUNT(*) AS number FROM copies"), Some(1));
+}
+
+/// Gives each connection a hook, as an application does that traces its queries.
+#[derive(Debug)]
+struct OwnHook;
+
+impl CustomizeConnection<MysqlConnection, r2d2::Error> for OwnHook {
+    fn on_acquire(&self, conn: &mut MysqlConnection) -> Result<(), r2d2::Error> {
+        conn.set_instrumentation(|_: InstrumentationEvent<'_>| {});
+        Ok(())
+    }
+}
+
+#[test]
+fn under_random_kills_work_with_procedures_is_never_repeated_and_never_a_false_success() {
+    let database = shop();
+    let mut conn = database.connect();
+    conn.batch_execute("CREATE PROCEDURE commits() BEGIN START TRANSACTION; UPDATE orders SET id = 1; COMMIT; END")
+        .unwrap();
+    conn.batch_execute("CREATE PROCEDURE rolls_back() BEGIN DECLARE EXIT HANDLER FOR SQLEXCEPTION ROLLBACK; SIGNAL SQLSTATE '45000'; END").unwrap();
+    let job = SingletonJob::new("shop:clean-up").unwrap().per_database();
+    let lock = job.lock_name_on(&mut conn).unwrap();
+    for _ in 0..40 {
+        conn.batch_execute("DELETE FROM named_lock_ledger; DELETE FROM copies").unwrap();
+        for _ in 0..3 {
+            // No commit follows a rollback that has removed the run's flag, which docs/jobs.md names as a limit.
+            let [commits, rolls_back] = ["commits", "rolls_back"].map(|procedure| match fastrand::bool() {
+                true => format!("CALL {procedure}()"),
+                false => "DO 0".to_owned(),
+            });
+            let insert = |row| format!("INSERT INTO copies VALUES ({row})");
+            let steps = [insert(1), commits, insert(2), rolls_back, insert(3)];
+            let (proxy, pause) = (Proxy::to(server()), Duration::from_micros(fastrand::u64(..20_000)));
+            let manager = Manager::new(proxy.url().replace("/test", &format!("/{}", database.name)));
+            let pool = Pool::builder()
+                .max_size(1)
+                .connection_customizer(Box::new(OwnHook))
+                .test_on_check_out(false)
+                .build(manager)
+                .unwrap();
+            let session = id(&mut pool.get().unwrap());
+            // Every call finds the same period, even at midnight.
+            pool.get().unwrap().batch_execute("SET timestamp = 1900050000").unwrap();
+            thread::scope(|scope| {
+                // Closing the connection looks to the server like `kill -9` of the process.
+                scope.spawn(|| {
+                    thread::sleep(pause);
+                    proxy.close();
+                });
+                let outcome = tick(&pool, |conn| steps.iter().try_for_each(|sql| conn.batch_execute(sql)).map(|()| 0));
+                println!("{steps:?}, killed after {pause:?}: {outcome:?}");
+            });
+            wait_until("the lock to be free", || holder(lock.as_str()) != Some(session));
+            let [rows, distinct] = ["*", "DISTINCT id"]
+                .map(|rows| number(&mut conn, &format!("SELECT COUNT({rows}) AS number FROM copies")).unwrap());
+            assert_eq!(rows, distinct, "a write was repeated");
+            match job.status(&mut conn).unwrap() {
+                Some(status) if matches!(status.state, JobState::Succeeded { .. }) => assert_eq!(rows, 3),
+                status => {
+                    assert!(rows == 0 || status.as_ref().is_some_and(|status| status.committed_early), "{status:?}")
+                }
+            }
+        }
+    }
 }
 
 #[test]

@@ -31,10 +31,8 @@ pub fn count_round_trips(conn: &mut DbConnection, work: impl FnOnce(&mut DbConne
     round_trips(conn) - second - (second - first)
 }
 
-/// The session's `autocommit` setting is read along with the job's ledger row. A job's first run has no row to read, so
-/// it can't rely on autocommit. It therefore takes more round trips.
 #[test]
-fn a_run_takes_13_round_trips_a_first_run_16_and_a_call_that_is_not_due_3() {
+fn a_run_takes_13_round_trips_and_a_call_that_is_not_due_3() {
     let database = database_with_ledger();
     let mut conn = database.connect();
     let often = |job: SingletonJob| job.at_most_every(Duration::from_micros(1));
@@ -45,7 +43,7 @@ fn a_run_takes_13_round_trips_a_first_run_16_and_a_call_that_is_not_due_3() {
         |job: &SingletonJob| count_round_trips(&mut conn, |conn| assert_eq!(run(job, conn).unwrap(), RAN));
     let (hourly, keyed, both) = (job("cost"), job("cost"), job("cost"));
     let first = [often(hourly.clone()), keyed.clone().once_for(1), often(both.clone()).once_for(1)];
-    assert_eq!(first.each_ref().map(&mut cost_of_run), [16; 3]);
+    assert_eq!(first.each_ref().map(&mut cost_of_run), [13; 3]);
     let next = [often(hourly.clone()), keyed.clone().once_for(2), often(both.clone()).once_for(2)];
     assert_eq!(next.each_ref().map(&mut cost_of_run), [13; 3]);
     for done in [hourly.at_most_every(HOUR), keyed.once_for(1), both.at_most_every(HOUR).once_for(3)] {
@@ -55,6 +53,16 @@ fn a_run_takes_13_round_trips_a_first_run_16_and_a_call_that_is_not_due_3() {
         let status = count_round_trips(&mut conn, |conn| drop(done.status(conn).unwrap()));
         assert_eq!((not_due, status), (3, 2), "{done:?}");
     }
+}
+
+#[test]
+fn a_call_that_is_not_due_takes_3_round_trips_on_a_connection_that_never_acquires_a_lock() {
+    let (database, job) = (database_with_ledger(), job("polling").once_per(SingletonJob::MAX_INTERVAL));
+    assert_runs(&job, &mut database.connect());
+    let poll = |conn: &mut DbConnection| assert_matches!(run(&job, conn).unwrap(), JobOutcome::NotDue { .. });
+    let mut conn = database.connect();
+    warm_up(|| poll(&mut conn));
+    assert_eq!(count_round_trips(&mut conn, poll), 3);
 }
 
 #[test]
@@ -93,10 +101,10 @@ fn status_takes_three_round_trips_for_a_running_job_and_six_for_an_abandoned_one
 }
 
 #[test]
-fn a_lock_per_key_adds_five_round_trips_to_a_run_and_none_if_it_is_not_due() {
+fn a_lock_per_key_adds_six_round_trips_to_a_run_and_none_if_it_is_not_due() {
     let database = database_with_ledger();
     let (mut conn, job) = (database.connect(), job("cost_keys").lock_per_key());
     let costs = [0, 1, 2, 2]
         .map(|key| count_round_trips(&mut conn, |conn| drop(run(&job.clone().once_for(key), conn).unwrap())));
-    assert_eq!(costs[2..], [18, 3]);
+    assert_eq!(costs[2..], [19, 3]);
 }

@@ -18,6 +18,7 @@ mod long_runs;
 mod lost;
 mod machine;
 mod maintenance;
+mod mark_done;
 mod monitor;
 mod names;
 #[cfg(feature = "async")]

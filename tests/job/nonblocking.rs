@@ -162,6 +162,8 @@ async fn a_transaction_left_open_is_rolled_back_and_recorded() {
     let outcome = job.run(&mut conn, async |conn| Ok::<_, JobError>(begin(conn).await?)).await;
     assert_matches!(outcome, Err(JobError::Lock(NamedLockError::TransactionLeftOpen { .. })));
     assert!(recorded_error(&database, &job).contains("left a transaction open"));
+    assert_matches!(run(&job, &mut conn).await, Err(JobError::GivenUp { committed_early: true, .. }));
+    job.make_due(&mut conn).await.unwrap();
     assert_eq!(run(&job, &mut conn).await.unwrap(), RAN);
 }
 
@@ -461,6 +463,7 @@ async fn run_within_can_be_spawned_and_frees_its_lock_if_it_is_dropped() {
     let mut shop = Shop(connect_to(&database.tcp_url()).await);
     let open = job.run_within(&mut shop, |shop| &mut shop.0, async |shop| Ok(begin(&mut shop.0).await?)).await;
     assert_matches!(open, Err(JobError::Lock(NamedLockError::TransactionLeftOpen { .. })));
+    job.make_due(&mut shop.0).await.unwrap();
     let has_started = AtomicBool::new(false);
     let work = async |_: &mut Shop| {
         has_started.store(true, Ordering::Relaxed);

@@ -50,6 +50,7 @@ fn a_panic_an_open_transaction_or_a_swapped_connection_fails_the_run_and_frees_t
     assert_matches!(database.status(&job).state, JobState::Failed { error, .. } if error == "panicked: on purpose");
     let open = within(&job, &mut shop, |shop| begin(&mut shop.conn).unwrap());
     assert_matches!(open, Err(JobError::Lock(NamedLockError::TransactionLeftOpen { .. })));
+    job.make_due(&mut shop.conn).unwrap();
     let swapped = within(&job, &mut shop, |shop| std::mem::swap(&mut shop.conn, &mut shop.spare));
     assert_matches!(swapped, Err(JobError::Lock(NamedLockError::ConnectionSwapped { .. })));
     assert_free_soon(job.name().as_str());

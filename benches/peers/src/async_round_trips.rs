@@ -40,7 +40,11 @@ pub async fn measure(server: &Server) -> Vec<Figure> {
             count_round_trips(conn, async |conn| often.run(conn, async |_| Ok(())).await).await,
         ),
         (
-            "the same when it is not due",
+            "the same with `run_transaction`",
+            count_round_trips(conn, async |conn| often.run_transaction(conn, async |_| Ok(())).await).await,
+        ),
+        (
+            "a job that is not due",
             count_round_trips(conn, async |conn| warm.run(conn, async |_| Ok(())).await).await,
         ),
     ];

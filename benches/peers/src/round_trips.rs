@@ -41,13 +41,18 @@ pub fn measure() -> Vec<Figure> {
     }
     count("a section that draws a fencing token", &|conn| _ = fenced(conn));
     run_job(&mut MysqlConnection::establish(server.url()).expect("a connection"), "warm");
-    // This job has already run once above. The first run of a job takes three more round trips.
     count("a job with a ledger that runs", &|conn| run_often(conn));
-    count("the same when it is not due", &|conn| assert!(!run_job(conn, "warm")));
-    count("its status", &|conn| assert!(job("warm").status(conn).expect("a status").is_some()));
+    count("the same with `run_transaction`", &|conn| {
+        assert_eq!(often().run_transaction(conn, |_| QueryResult::Ok(())), Ok(JobOutcome::Ran(())));
+    });
+    count("a job's status", &|conn| assert!(job("warm").status(conn).expect("a status").is_some()));
     for number in [10, 100] {
         count(&format!("`all_of`, {number} names"), &|conn| run_empty_section(conn, &all_of(number)));
     }
+    // Most hosts only poll a job, so measure that on a connection that has never acquired a lock.
+    let polling = &mut MysqlConnection::establish(server.url()).expect("a connection");
+    let not_due = count_round_trips(polling, &|conn| assert!(!run_job(conn, "warm")));
+    figures.push(Figure::new("Round trips, blocking", &server, "a job that is not due", &[not_due], ""));
     let token = fenced(&mut conn);
     let check = |conn: &mut _| {
         QueryResult::Ok(count_round_trips(conn, &|conn| fence::check(conn, NAME, token).expect("a check")))
@@ -94,8 +99,12 @@ fn run_job(conn: &mut MysqlConnection, name: &str) -> bool {
     matches!(outcome, JobOutcome::Ran(()))
 }
 
+fn often() -> SingletonJob {
+    job("often").at_most_every(Duration::from_micros(1))
+}
+
 fn run_often(conn: &mut MysqlConnection) {
-    let outcome = job("often").at_most_every(Duration::from_micros(1)).run(conn, |_| Ok::<_, JobError>(()));
+    let outcome = often().run(conn, |_| Ok::<_, JobError>(()));
     assert_matches!(outcome, Ok(JobOutcome::Ran(())));
 }
 

@@ -7,12 +7,12 @@ use std::{
 
 use crate::{
     driver::{Driver, retry::Failed},
-    job::{JobError, JobStatus, LedgerEntry, SingletonJob, ledger},
+    job::{JobError, JobStatus, LedgerEntry, SingletonJob, error::CHECK_THE_DATA, ledger},
 };
 
 /// A reason why a job needs attention, as [`SingletonJob::alarms`] returns it.
 ///
-/// The `Display` text is a short clause without the job's name, such as `key "acme" was given up`.
+/// The `Display` text is a clause without the job's name, such as `key "acme" was given up`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Alarm {
@@ -20,9 +20,11 @@ pub enum Alarm {
     NeverRan,
     /// The job has not succeeded within the limit.
     NoRecentSuccess,
-    /// The job's last run is [given up](JobStatus::given_up).
+    /// The job's last run is [given up](JobStatus::given_up), because it was the last allowed attempt.
     GivenUp,
-    /// A key is [given up](JobStatus::given_up).
+    /// The job's last run is given up, because it has [committed a part of its work](JobStatus::committed_early).
+    CommittedEarly,
+    /// A key is [given up](JobStatus::given_up), for either reason.
     #[non_exhaustive]
     KeyGivenUp {
         /// The key.
@@ -40,12 +42,18 @@ pub enum Alarm {
     },
 }
 
+const COMMITTED_EARLY: &str = "was given up after it had committed a part of its work";
+
 impl fmt::Display for Alarm {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NeverRan => write!(f, "it never ran"),
             Self::NoRecentSuccess => write!(f, "it has no recent success"),
             Self::GivenUp => write!(f, "its last run was given up"),
+            Self::CommittedEarly => write!(f, "its last run {COMMITTED_EARLY}; {CHECK_THE_DATA}"),
+            Self::KeyGivenUp { key, status } if status.committed_early => {
+                write!(f, "key {key:?} {COMMITTED_EARLY}; {CHECK_THE_DATA}")
+            }
             Self::KeyGivenUp { key, .. } => write!(f, "key {key:?} was given up"),
             Self::KeyFailing { key, status } => {
                 write!(f, "key {key:?} has no recent success (failed or abandoned runs: {})", status.failures)
@@ -73,6 +81,7 @@ impl SingletonJob {
         let last_run = self.last_run::<D, C>(conn).await?;
         let of_job = match &last_run {
             None => Some(Alarm::NeverRan),
+            Some(status) if status.committed_early => Some(Alarm::CommittedEarly),
             Some(status) if status.given_up => Some(Alarm::GivenUp),
             Some(status) => (status.last_success < Some(earliest)).then_some(Alarm::NoRecentSuccess),
         };

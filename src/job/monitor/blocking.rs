@@ -70,7 +70,7 @@ impl SingletonJob {
     /// failed or was abandoned and has not succeeded within `limit`. After its first failure, a key has until `limit`
     /// after the start of its last run to succeed. A second failure raises the alarm at once, because the ledger does
     /// not show how old the first one is. The alarm ends when the key succeeds, or when you
-    /// [remove](Self::remove_keys_older_than) the key.
+    /// [mark it as done](Self::mark_done) or [remove](Self::remove_keys_older_than) the key.
     ///
     /// The ledger has no record of a key for which the job was never called, so such a key raises no alarm.
     ///

@@ -1,134 +1,286 @@
-//! Tests `run_transaction` with a closure whose statements commit.
+//! Tests `run_transaction` with a closure whose SQL commits or rolls back the job's transaction.
 
 use std::assert_matches;
 
 use diesel::connection::SimpleConnection;
-use diesel_named_lock::job::{JobError, JobOutcome, SingletonJob};
+use diesel_named_lock::job::{JobError, JobOutcome, JobState, SingletonJob};
 use log::Level;
-use testkit::{backend::DbConnection, common::is_mysql, logged::logged};
+use testkit::{
+    common::{is_mysql, number, server},
+    conflicts::{self, Conflict},
+    deadlock::Deadlock,
+    logged::logged,
+    manual::{assert_guide_says, assert_short},
+};
 
-use super::{database_with_invoices, insert, invoices};
-use crate::database::{RAN, job};
+use super::{
+    host::{
+        Shop,
+        Step::{self, Fail, Ignore, Kill, Meanwhile, Panic, Sql, Write},
+    },
+    in_shared_database,
+};
+use crate::database::{DAY, HOUR, RAN, clock_at, job, time};
 
-fn run(job: &SingletonJob, conn: &mut DbConnection, batches: &[&str]) -> Result<JobOutcome<()>, JobError> {
-    job.run_transaction(conn, |conn| Ok(batches.iter().try_for_each(|batch| conn.batch_execute(batch))?))
+const DUPLICATE_KEY: &str = "INSERT INTO carts VALUES (1, 1), (1, 1)";
+
+fn shop() -> Shop {
+    Shop::at(server().tcp_url())
 }
 
-/// Returns whether `statement` commits an earlier write on this server.
-fn commits(statement: &str, conn: &mut DbConnection) -> bool {
-    let job = job("control");
-    conn.batch_execute(&format!("BEGIN; {}; {statement}; ROLLBACK", insert(&job))).unwrap();
-    invoices(&job, conn) == 1
+/// Asserts that a run with `steps` succeeds and stores its invoices, and returns whether it was logged as not atomic.
+#[track_caller]
+pub fn assert_succeeds(shop: &Shop, steps: &[Step<'_>]) -> bool {
+    let invoices = steps.iter().filter(|step| matches!(step, Write)).count() as i64;
+    let is_logged = shop.hosts().map(|host| {
+        let job = job("succeeds").once_for(1);
+        let entries = logged(|| assert_eq!(host.run(&job, steps).unwrap().unwrap(), RAN));
+        assert_matches!(host.run(&job, steps), Some(Ok(JobOutcome::NotDue { .. })));
+        assert_eq!((shop.invoices(&job), shop.status(&job).given_up), (invoices, false));
+        entries.iter().any(|entry| entry.level == Level::Warn && entry.text.contains("was not atomic"))
+    });
+    let is_logged = Vec::from_iter(is_logged);
+    assert!(is_logged.iter().all(|&logged| logged == is_logged[0]), "{is_logged:?}");
+    is_logged[0]
+}
+
+/// Asserts that a run with `steps` does not succeed and stores nothing, and that the next call retries it.
+#[track_caller]
+pub fn assert_is_retried(shop: &Shop, steps: &[Step<'_>]) {
+    for host in shop.hosts() {
+        let job = job("retried").once_for(1);
+        assert_matches!(host.run(&job, steps), None | Some(Err(_)));
+        assert_eq!((shop.invoices(&job), shop.status(&job).given_up), (0, false));
+        assert_eq!((host.run(&job, &[Write]).unwrap().unwrap(), shop.invoices(&job)), (RAN, 1));
+    }
+}
+
+/// Asserts that a run with `steps` stores one invoice without succeeding, and that no later call repeats it.
+#[track_caller]
+pub fn assert_is_given_up(shop: &Shop, steps: &[Step<'_>]) {
+    for host in shop.hosts() {
+        let job = job("given_up").once_for(1);
+        match (host.run(&job, steps), steps.last()) {
+            (outcome, Some(Panic | Kill)) => assert_matches!(outcome, None | Some(Err(_))),
+            (outcome, _) => {
+                assert_matches!(outcome, Some(Err(error @ JobError::CommittedEarly { .. })) if error.work_ran())
+            }
+        }
+        assert_matches!(host.run(&job, &[Write]), Some(Err(JobError::GivenUp { .. })));
+        assert_eq!((shop.invoices(&job), shop.status(&job).given_up), (1, true));
+    }
+}
+
+/// Runs one case of each kind, for the tests of clusters and proxies.
+pub fn assert_each_kind_of_run_is_judged_correctly(shop: &Shop) {
+    assert!(!assert_succeeds(shop, &[Write, Ignore(DUPLICATE_KEY), Write]));
+    assert!(assert_succeeds(shop, &[Sql("TRUNCATE carts"), Write, Sql("CALL commits()"), Write]));
+    assert_is_retried(shop, &[Write, Sql("CALL rolls_back()"), Write]);
+    assert_is_retried(shop, &[Write, Kill]);
+    assert_is_given_up(shop, &[Write, Sql("CALL commits()"), Write, Sql("CALL rolls_back()")]);
+    assert_is_given_up(shop, &[Write, Sql("TRUNCATE carts"), Write, Kill]);
+}
+
+const COMMITTING: [&str; 10] = [
+    "CALL commits()",
+    "CALL stages()",
+    "TRUNCATE carts",
+    "/*!40000 ALTER TABLE carts COMMENT 'x' */",
+    "CHECK TABLE carts",
+    "LOCK TABLES carts READ; UNLOCK TABLES",
+    "BEGIN",
+    "COMMIT",
+    "SET autocommit = 1, autocommit = 0",
+    "PREPARE s FROM 'COMMIT'; EXECUTE s",
+];
+
+#[test]
+fn a_run_that_commits_early_and_completes_succeeds_and_is_logged_as_not_atomic() {
+    let shop = shop();
+    for sql in COMMITTING {
+        assert!(assert_succeeds(&shop, &[Write, Sql(sql), Write]), "{sql}");
+    }
 }
 
 #[test]
-fn a_statement_that_commits_earlier_writes_is_reported_and_the_run_is_not_repeated() {
-    let database = database_with_invoices();
-    let mut conn = database.connect();
-    conn.batch_execute("CREATE TABLE carts (id INT)").unwrap();
-    for statement in [
-        "TRUNCATE carts",
-        "-- Clean up.\n truncate table carts",
-        "ALTER TABLE carts COMMENT 'x'",
-        "CREATE TABLE IF NOT EXISTS carts (id INT)",
-        "DROP TABLE IF EXISTS missing",
-        "RENAME TABLE carts TO old, old TO carts",
-        "ANALYZE TABLE carts",
-        "OPTIMIZE TABLE carts",
-        "LOCK TABLES carts READ; UNLOCK TABLES",
-        "BEGIN",
-        "START TRANSACTION",
-        "COMMIT",
+fn a_run_that_fails_after_any_statement_that_commits_is_not_repeated() {
+    let shop = shop();
+    for sql in COMMITTING {
+        println!("{sql}");
+        assert_is_given_up(&shop, &[Write, Sql(sql), Write, Fail]);
+    }
+}
+
+#[test]
+fn a_run_that_panics_or_is_killed_or_rolls_back_after_a_commit_is_not_repeated() {
+    let shop = shop();
+    for end in [Panic, Kill, Sql("ROLLBACK"), Sql("CALL rolls_back()")] {
+        assert_is_given_up(&shop, &[Write, Sql("CALL commits()"), Write, end]);
+    }
+}
+
+#[test]
+fn a_run_that_commits_after_a_rollback_is_not_repeated() {
+    let shop = shop();
+    assert_is_given_up(&shop, &[Write, Sql("ROLLBACK"), Write, Sql("COMMIT")]);
+    assert_is_given_up(&shop, &[Write, Sql("ROLLBACK"), Write, Sql("CALL commits()"), Fail]);
+}
+
+#[test]
+fn a_run_that_is_completely_rolled_back_is_retried() {
+    let shop = shop();
+    for end in [Fail, Panic, Kill] {
+        assert_is_retried(&shop, &[Write, end]);
+    }
+    for sql in ["ROLLBACK", "CALL rolls_back()"] {
+        assert_is_retried(&shop, &[Write, Sql(sql), Write]);
+    }
+}
+
+#[test]
+fn a_run_that_ignores_the_deadlock_of_a_locking_read_is_retried() {
+    let shop = shop();
+    for host in shop.hosts() {
+        let (job, deadlock) = (job("read").once_for(1), Deadlock::new());
+        let (first, read) = (in_shared_database(&deadlock.first_write()), deadlock.losing_read());
+        let steps = [Sql(&first), Meanwhile(&|| deadlock.start_rival()), Ignore(&read), Write];
+        assert_matches!(host.run(&job, &steps), Some(Err(JobError::CommitFailed { .. })));
+        assert_eq!((deadlock.is_first_write_stored(), shop.invoices(&job)), (false, 0));
+        assert_eq!(host.run(&job, &[Write]).unwrap().unwrap(), RAN);
+    }
+}
+
+#[test]
+fn a_run_that_ignores_an_outdated_snapshot_is_retried_in_any_language() {
+    if !conflicts::has_snapshot_isolation() {
+        return;
+    }
+    let shop = shop();
+    for mut host in shop.hosts() {
+        host.settings = "SET innodb_snapshot_isolation = ON, lc_messages = de_DE";
+        let (job, conflict) = (job("german").once_for(1), Conflict::on(server()));
+        let (first, losing) = (conflict.first_write(), conflict.losing_write());
+        let outdate = || shop.connect().batch_execute(&losing).unwrap();
+        let steps = [Write, Sql(&first), Meanwhile(&outdate), Ignore(&losing), Write];
+        assert_matches!(host.run(&job, &steps), Some(Err(JobError::CommitFailed { .. })));
+        assert_eq!((host.run(&job, &[Write]).unwrap().unwrap(), shop.invoices(&job)), (RAN, 1));
+    }
+}
+
+#[test]
+fn handled_errors_savepoints_and_statements_that_do_not_commit_cause_no_alarm() {
+    let shop = shop();
+    let mut harmless = vec![
+        Ignore(DUPLICATE_KEY),
+        Sql("SAVEPOINT own; DELETE FROM invoices; ROLLBACK TO SAVEPOINT own; RELEASE SAVEPOINT own"),
+        Sql("CREATE TEMPORARY TABLE scratch (id INT); DROP /*!40005 TEMPORARY */ TABLE scratch"),
+        Sql("DO '; TRUNCATE carts' /* ; COMMIT */"),
+    ];
+    if !is_mysql() {
+        harmless.push(Sql("IF 0 THEN COMMIT; END IF"));
+    }
+    for step in harmless {
+        assert!(!assert_succeeds(&shop, &[Write, step, Write]));
+    }
+}
+
+#[test]
+fn unusual_session_settings_change_no_result() {
+    let shop = shop();
+    for settings in [
+        "SET autocommit = 0",
+        "SET completion_type = CHAIN",
+        "SET max_error_count = 0",
+        "SET character_set_connection = ucs2",
     ] {
-        assert!(commits(statement, &mut conn), "{statement}");
-        for is_one_batch in [false, true] {
-            let job = job("early").once_for(1);
-            let batches = [&*insert(&job), statement, &*insert(&job)].map(String::from);
-            let batches = if is_one_batch { vec![batches.join("; ")] } else { batches.into() };
-            let error = run(&job, &mut conn, &Vec::from_iter(batches.iter().map(String::as_str))).unwrap_err();
-            assert_matches!(error, JobError::CommittedEarly { .. });
-            assert!(error.work_ran(), "{statement}: {error}");
-            assert_matches!(run(&job, &mut conn, &[&insert(&job)]), Ok(JobOutcome::NotDue { .. }));
-            assert_eq!(invoices(&job, &mut database.connect()), 2);
+        for mut host in shop.hosts() {
+            host.settings = settings;
+            let [completes, rolls_back, fails] = ["completes", "rolls_back", "fails"].map(|name| job(name).once_for(1));
+            assert_eq!(host.run(&completes, &[Write, Sql("TRUNCATE carts")]).unwrap().unwrap(), RAN, "{settings}");
+            let outcome = host.run(&rolls_back, &[Write, Sql("CALL rolls_back()")]);
+            assert_matches!(outcome, Some(Err(JobError::CommitFailed { .. })), "{settings}");
+            let outcome = host.run(&fails, &[Write, Sql("TRUNCATE carts"), Fail]);
+            assert_matches!(outcome, Some(Err(JobError::CommittedEarly { .. })), "{settings}");
         }
     }
 }
 
 #[test]
-fn a_run_that_fails_after_committing_its_writes_logs_the_remedy() {
-    let database = database_with_invoices();
-    let mut conn = database.connect();
-    for (statement, is_logged) in [("DROP TABLE IF EXISTS missing", true), ("DO 1", false)] {
-        let job = job("failing").once_for(1);
-        let entries = logged(|| {
-            let error = run(&job, &mut conn, &[&insert(&job), statement, "DELETE FROM missing"]).unwrap_err();
-            assert!(error.to_string().contains("doesn't exist"), "{error}");
-        });
-        let warning = entries.iter().find(|entry| entry.text.contains("has committed its earlier writes"));
-        assert_eq!(warning.map(|entry| entry.level), is_logged.then_some(Level::Warn), "{statement}");
-        assert_eq!(invoices(&job, &mut conn), i64::from(is_logged));
+fn the_next_period_or_interval_and_other_keys_run_after_a_run_was_given_up() {
+    let shop = shop();
+    let mut host = shop.hosts().next().unwrap();
+    let [today, tonight, tomorrow] = [HOUR, 23 * HOUR, DAY + HOUR].map(clock_at);
+    for (job, next) in [(job("period").once_per(DAY), DAY), (job("interval").at_most_every(DAY), DAY + HOUR)] {
+        host.settings = &today;
+        host.run(&job, &[Write, Sql("COMMIT"), Kill]).unwrap().unwrap_err();
+        host.settings = &tonight;
+        assert_matches!(host.run(&job, &[Write]), Some(Err(JobError::GivenUp { next: due, .. })) if due == Some(time(next)));
+        host.settings = &tomorrow;
+        assert_eq!((host.run(&job, &[Write]).unwrap().unwrap(), shop.invoices(&job)), (RAN, 2));
+        assert!(!shop.status(&job).given_up);
+    }
+    for job in [job("keys"), job("own_locks").lock_per_key()] {
+        host.run(&job.clone().once_for(1), &[Write, Sql("COMMIT"), Fail]).unwrap().unwrap_err();
+        assert_eq!(host.run(&job.clone().once_for(2), &[Write]).unwrap().unwrap(), RAN);
+        assert_eq!(job.given_up_keys(&mut shop.connect()).unwrap(), ["1"]);
     }
 }
 
 #[test]
-fn statements_that_do_not_commit_are_accepted_after_a_write() {
-    let database = database_with_invoices();
-    let conn = &mut database.connect();
-    for statement in [
-        "CREATE TEMPORARY TABLE scratch (id INT); DROP TEMPORARY TABLE scratch",
-        "PREPARE s FROM 'DO 1'; DROP PREPARE s",
-        "DO '; TRUNCATE carts' /* ; COMMIT */",
-        "DROP /*!40005 TEMPORARY */ TABLE IF EXISTS scratch",
-    ] {
-        assert!(!commits(statement, conn), "{statement}");
-        let job = job("harmless").once_for(1);
-        assert_eq!(run(&job, conn, &[&insert(&job), statement]).unwrap(), RAN);
+fn the_error_later_calls_the_status_and_the_monitor_name_the_cause_and_the_remedy() {
+    let shop = shop();
+    let host = shop.hosts().next().unwrap();
+    for job in [job("key").once_for(1), job("period").once_per(SingletonJob::MAX_INTERVAL)] {
+        let error = host.run(&job, &[Write, Sql("COMMIT"), Fail]).unwrap().unwrap_err().to_string();
+        assert!(error.contains("Record not found"), "{error}");
+        let later = host.run(&job, &[Write]).unwrap().unwrap_err().to_string();
+        let alarms = job.alarms(&mut shop.connect(), DAY).unwrap();
+        for message in [error, later, alarms.last().unwrap().to_string()] {
+            assert!(message.contains("committed a part of its work"), "{message}");
+            assert_guide_says(&message, &["Check the data", "`mark_done`", "`make_due`"]);
+            assert_short(&message);
+        }
+        assert_matches!(shop.status(&job).state, JobState::Failed { error, .. } if error == "Record not found");
     }
 }
 
 #[test]
-fn a_commit_is_accepted_if_no_lasting_write_precedes_it() {
-    let database = database_with_invoices();
-    let mut works = vec![
-        "CREATE TEMPORARY TABLE staged (id INT); INSERT INTO `staged` VALUES (1); ALTER TABLE staged ADD INDEX (id)",
-        "CREATE TEMPORARY TABLE IF NOT EXISTS staged (id INT); UPDATE staged SET id = 1; TRUNCATE staged",
-        "CREATE PROCEDURE p() BEGIN DO 1; INSERT INTO invoices VALUES (''); COMMIT; END",
-    ];
-    if !is_mysql() {
-        works.push("DELETE FROM invoices WHERE job = ''; IF 0 THEN DO 1; OPTIMIZE TABLE invoices; END IF");
-    }
-    for work in works {
-        let job = job("staged").once_for(1);
-        assert_eq!(run(&job, &mut database.connect(), &[work, &insert(&job)]).expect(work), RAN);
+fn a_run_of_run_that_succeeds_but_leaves_a_transaction_open_is_not_repeated() {
+    let shop = shop();
+    for left_open in ["SET autocommit = 0; SELECT COUNT(*) INTO @carts FROM carts", "BEGIN; DELETE FROM invoices"] {
+        let (job, mut conn) = (job("left_open").once_for(1), shop.connect());
+        let mut run =
+            || job.run(&mut conn, |conn| Ok(conn.batch_execute(&format!("{}; {left_open}", super::insert(&job)))?));
+        assert_matches!(run(), Err(JobError::Lock(diesel_named_lock::NamedLockError::TransactionLeftOpen { .. })));
+        assert_matches!(run(), Err(JobError::GivenUp { .. }));
+        assert_eq!((shop.invoices(&job), shop.status(&job).given_up), (1, true));
     }
 }
 
 #[test]
-fn each_remedy_of_the_error_makes_a_failed_run_safe_to_retry() {
-    let database = database_with_invoices();
-    let mut conn = database.connect();
-    conn.batch_execute("CREATE TABLE carts (id INT)").unwrap();
-    for work in ["TRUNCATE carts; {insert}", "{insert}; DELETE FROM carts"] {
-        let job = job("remedy").once_for(1);
-        let work = work.replace("{insert}", &insert(&job));
-        run(&job, &mut conn, &[&work, "DELETE FROM missing"]).unwrap_err();
-        assert_eq!(run(&job, &mut conn, &[&work]).unwrap(), RAN);
-        assert_eq!(invoices(&job, &mut conn), 1);
+fn make_due_lets_a_partly_committed_run_be_repeated_and_mark_done_settles_it() {
+    let shop = shop();
+    let (host, conn) = (shop.hosts().next().unwrap(), &mut shop.connect());
+    for repeats in [false, true] {
+        for job in [
+            job("key").once_for(1),
+            job("period").once_per(SingletonJob::MAX_INTERVAL),
+            job("interval").at_most_every(DAY),
+        ] {
+            host.run(&job, &[Write, Sql("COMMIT"), Kill]).unwrap().unwrap_err();
+            assert!(shop.status(&job).committed_early);
+            if repeats { job.make_due(conn) } else { job.mark_done(conn) }.unwrap();
+            assert!(!shop.status(&job).committed_early);
+            assert_eq!(host.run(&job, &[Write]).unwrap().unwrap() == RAN, repeats);
+            assert_eq!((shop.invoices(&job), job.alarms(conn, DAY).unwrap()), (1 + i64::from(repeats), vec![]));
+        }
     }
 }
 
-#[cfg(feature = "async")]
-#[tokio::test]
-async fn an_early_commit_is_reported_on_an_async_connection() {
-    use diesel_async::{RunQueryDsl, SimpleAsyncConnection};
-    use diesel_named_lock::nonblocking;
-
-    let (database, job) = (database_with_invoices(), job("early").once_for(1));
-    let mut conn = testkit::nonblocking::polling::connect_to(&database.tcp_url()).await;
-    let (insert, job) = (insert(&job), nonblocking::job::SingletonJob::from(job));
-    let result = job.run_transaction(&mut conn, async |conn| {
-        diesel::sql_query(&insert).execute(conn).await?;
-        Ok(conn.batch_execute("TRUNCATE invoices").await?)
-    });
-    assert_matches!(result.await, Err(JobError::CommittedEarly { .. }));
+#[test]
+fn the_stored_flags_of_a_partly_committed_run_never_change() {
+    let (shop, job) = (shop(), job("stored").once_for("key"));
+    shop.hosts().next().unwrap().run(&job, &[Sql("COMMIT"), Kill]).unwrap().unwrap_err();
+    let stored = "SELECT CAST(waived_run AS SIGNED) AS number FROM named_lock_ledger WHERE job_key = 'key'";
+    assert_eq!(number(&mut shop.connect(), stored), Some(123_000_000_000_000_001));
 }

@@ -1,8 +1,11 @@
 //! Tests `run_transaction`, which commits a job's work together with the record of its success.
 
+mod clusters;
 mod early_commits;
+mod host;
 #[cfg(feature = "async")]
 mod nonblocking;
+mod others;
 
 use std::{
     assert_matches,
@@ -35,7 +38,7 @@ fn database_with_invoices() -> Database {
 }
 
 fn insert(job: &SingletonJob) -> String {
-    format!("INSERT INTO invoices VALUES ('{}')", job.name())
+    format!("INSERT INTO invoices (job) VALUES ('{}')", job.name())
 }
 
 fn write_invoice(job: &SingletonJob, conn: &mut DbConnection) -> Result<(), JobError> {
@@ -281,22 +284,16 @@ fn a_hook_that_panics_during_the_commit_does_not_leave_autocommit_off() {
 }
 
 #[test]
-fn it_takes_no_more_round_trips_than_run_around_a_transaction() {
+fn a_run_takes_25_round_trips_on_mariadb_and_29_on_mysql_and_two_more_if_the_job_row_is_updated_afterwards() {
     let database = database_with_invoices();
-    for setting in [1, 0] {
-        let mut conn = database.connect();
-        conn.batch_execute(&format!("SET autocommit = {setting}")).unwrap();
-        for job in [job("plain"), job("cost").at_most_every(Duration::from_micros(1))] {
-            let work = |conn: &mut _| write_invoice(&job, conn);
-            let mut cost = |run: &dyn Fn(&mut DbConnection) -> Result<JobOutcome<()>, JobError>| {
-                warm_up(|| run(&mut conn));
-                count_round_trips(&mut conn, |conn| assert_eq!(run(conn).unwrap(), RAN))
-            };
-            let by_hand = cost(&|conn| job.run(conn, |conn| conn.transaction(work)));
-            let together = cost(&|conn| job.run_transaction(conn, work));
-            assert!(together <= by_hand, "{together} > {by_hand}: {job:?}");
-        }
-    }
+    let mut conn = database.connect();
+    let mut cost = |job: &SingletonJob| {
+        count_round_trips(&mut conn, |conn| assert_eq!(job.run_transaction(conn, |_| QueryResult::Ok(())), Ok(RAN)))
+    };
+    let often = job("cost").at_most_every(Duration::from_micros(1));
+    warm_up(|| cost(&often));
+    let expected = if is_mysql() { 29 } else { 25 };
+    assert_eq!([cost(&often), cost(&job("key").once_for(1))], [expected, expected + 2]);
 }
 
 #[test]

@@ -124,22 +124,15 @@ async fn a_job_without_a_ledger_rolls_back_after_an_error() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn it_takes_no_more_round_trips_than_run_around_a_transaction() {
+async fn a_run_takes_24_round_trips() {
     let database = database_with_invoices();
     let mut conn = connect_to(&database.tcp_url()).await;
-    for job in [job("plain"), job("cost").at_most_every(Duration::from_micros(1))].map(SingletonJob::from) {
-        let mut costs = [0; 2];
-        for is_together in [false, true, false, true, false, true] {
-            let before = round_trips(&mut conn).await;
-            let outcome = if is_together {
-                job.run_transaction(&mut conn, async |conn| write_invoice(&job, conn).await).await
-            } else {
-                job.run(&mut conn, async |conn| conn.transaction(async |conn| write_invoice(&job, conn).await).await)
-                    .await
-            };
-            assert_eq!(outcome.unwrap(), RAN);
-            costs[usize::from(is_together)] = round_trips(&mut conn).await - before;
-        }
-        assert!(costs[1] <= costs[0], "{costs:?}: {job:?}");
+    let job = SingletonJob::from(job("cost").at_most_every(Duration::from_micros(1)));
+    let mut counts = Vec::new();
+    for _ in 0..3 {
+        assert_eq!(job.run_transaction(&mut conn, async |_| Ok::<_, Error>(())).await, Ok(RAN));
+        counts.extend([round_trips(&mut conn).await, round_trips(&mut conn).await]);
     }
+    // Reading the counters also increases them. Subtract that overhead, which is the last difference.
+    assert_eq!(counts[4] - counts[3] - (counts[5] - counts[4]), 24);
 }

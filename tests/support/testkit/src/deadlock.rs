@@ -4,7 +4,7 @@ use std::thread;
 
 use diesel::connection::SimpleConnection;
 
-use crate::common::{connect, number, unique_name};
+use crate::common::{connect, number, server, unique_name};
 
 /// A table of two rows. The victim writes the first row and then the second, and a rival writes them in reverse.
 pub struct Deadlock {
@@ -28,6 +28,13 @@ impl Deadlock {
     /// [`start_rival`](Self::start_rival).
     pub fn losing_write(&self) -> String {
         format!("UPDATE {} SET written = 1 WHERE id = 2", self.table)
+    }
+
+    /// Returns a locking read that fails like [`losing_write`](Self::losing_write), but only after the server has begun
+    /// to send its result. The read works on a connection to any database.
+    pub fn losing_read(&self) -> String {
+        let database = url::Url::parse(server().url()).unwrap().path()[1..].to_owned();
+        format!("SELECT id FROM {database}.{} WHERE id IN (1, 2) FOR UPDATE", self.table)
     }
 
     pub fn duplicate_key(&self) -> String {

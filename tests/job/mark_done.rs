@@ -1,0 +1,178 @@
+//! Tests `mark_done`, which records a success without running anything.
+
+use std::{assert_matches, time::Duration};
+
+use diesel::{connection::SimpleConnection, prelude::*};
+use diesel_named_lock::{
+    NamedLockError,
+    job::{JobError, JobState, SingletonJob},
+};
+use testkit::{backend::DbConnection, common::*, manual::assert_short, statement_failures::statement_failures};
+
+use crate::database::*;
+
+/// Returns the job without its options, which is all that the program `named-lock` knows of a job without a key.
+fn by_name(job: &SingletonJob) -> SingletonJob {
+    SingletonJob::new(job.name()).unwrap()
+}
+
+/// Leaves an abandoned run that started at `start`, by keeping the job from recording its success.
+fn run_unrecorded(job: &SingletonJob, database: &Database, start: Duration) {
+    let mut conn = database.connect();
+    set_clock(&mut conn, start);
+    let error = job.run(&mut conn, |conn| Ok(conn.batch_execute("SET SESSION TRANSACTION READ ONLY")?)).unwrap_err();
+    assert_matches!(error, JobError::NotRecorded { .. });
+    assert!(error.to_string().contains("call `mark_done`"), "{error}");
+    assert_short(&error.to_string());
+}
+
+fn connect_at(database: &Database, after: Duration) -> DbConnection {
+    let mut conn = database.connect();
+    set_clock(&mut conn, after);
+    conn
+}
+
+#[test]
+fn a_key_is_done_whatever_its_attempts_and_backoff_and_its_alarm_ends() {
+    let database = database_with_ledger();
+    let conn = &mut database.connect();
+    for job in [
+        job("given_up").max_attempts(1),
+        job("no_retry").no_retry_after_failure(),
+        job("backoff").retry_backoff(DAY, DAY).lock_per_key().per_database(),
+        job("interval").at_most_every(DAY).max_attempts(1),
+    ] {
+        let key = job.clone().once_for("a");
+        run_and_fail(&key, conn);
+        by_name(&job).once_for("a").mark_done(conn).unwrap();
+        assert_eq!(run(&key.clone().fail_if_given_up(), conn).unwrap(), NEVER_AGAIN);
+        assert_matches!(database.status(&key).state, JobState::Succeeded { .. });
+        assert_eq!((by_name(&job).alarms(conn, DAY).unwrap(), database.status(&key).failures), (vec![], 0));
+    }
+}
+
+#[test]
+fn a_key_that_has_never_run_is_done_and_the_job_and_its_other_keys_are_still_due() {
+    let (database, job) = (database_with_ledger(), job("renamed"));
+    let conn = &mut database.connect();
+    job.clone().once_for("a").mark_done(conn).unwrap();
+    assert_eq!(run(&job.clone().once_for("a"), conn).unwrap(), NEVER_AGAIN);
+    assert_runs(&job.clone().once_per(DAY), conn);
+    assert_runs(&job.once_for("b"), conn);
+}
+
+#[test]
+fn a_job_that_has_never_run_waits_for_its_next_period_even_if_that_is_about_to_begin() {
+    let database = database_with_ledger();
+    for now in [2 * HOUR, 14 * HOUR, DAY + 2 * HOUR - SECOND] {
+        for has_options in [false, true] {
+            let job = job("first").once_per(DAY).offset(2 * HOUR);
+            let now = if has_options { now } else { now.max(2 * HOUR + 10 * SECOND) };
+            if has_options { job.clone() } else { by_name(&job) }.mark_done(&mut connect_at(&database, now)).unwrap();
+            assert_eq!(run(&job, &mut connect_at(&database, 20 * HOUR)).unwrap(), not_before(time(DAY + 2 * HOUR)));
+            assert_runs(&job, &mut connect_at(&database, DAY + 2 * HOUR));
+        }
+    }
+}
+
+#[test]
+fn after_an_unrecorded_run_its_own_period_or_interval_is_done_and_a_later_one_stays_due() {
+    let database = database_with_ledger();
+    for (now, is_over) in [(2 * HOUR, false), (DAY + 2 * HOUR, true)] {
+        for has_options in [false, true] {
+            for (job, next) in [(job("period").once_per(DAY), DAY), (job("interval").at_most_every(DAY), DAY + HOUR)] {
+                let (job, conn) =
+                    (job.retry_abandoned_after(12 * HOUR).max_attempts(1), &mut connect_at(&database, now));
+                run_unrecorded(&job, &database, HOUR);
+                for _ in ["the first call", "a repeated call"] {
+                    if has_options { job.clone() } else { by_name(&job) }.mark_done(conn).unwrap();
+                }
+                assert_eq!(job.alarms(conn, DAY).unwrap(), []);
+                assert_eq!(run(&job, conn).unwrap(), if is_over { RAN } else { not_before(time(next)) }, "{job:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn after_a_success_in_an_earlier_period_the_current_period_is_done() {
+    let (database, job) = (database_with_ledger(), job("skipped").once_per(DAY).offset(2 * HOUR));
+    assert_runs(&job, &mut connect_at(&database, 3 * HOUR));
+    let conn = &mut connect_at(&database, DAY + 3 * HOUR);
+    by_name(&job).mark_done(conn).unwrap();
+    assert_eq!(run(&job, conn).unwrap(), not_before(time(2 * DAY + 2 * HOUR)));
+}
+
+#[test]
+fn after_make_due_the_current_period_or_the_key_is_done() {
+    let database = database_with_ledger();
+    for (job, next) in [(job("period").once_per(DAY), not_before(time(2 * DAY))), (job("key").once_for(1), NEVER_AGAIN)]
+    {
+        run_unrecorded(&job, &database, HOUR);
+        let conn = &mut connect_at(&database, DAY + HOUR);
+        job.mark_done(conn).and_then(|()| job.make_due(conn)).and_then(|()| job.mark_done(conn)).unwrap();
+        assert_eq!(run(&job, conn).unwrap(), next);
+    }
+}
+
+#[test]
+fn it_is_refused_during_a_run() {
+    let database = database_with_ledger();
+    for (running, key) in
+        [(job("period").once_per(SingletonJob::MAX_INTERVAL), None), (job("key").lock_per_key().once_for(1), Some(1))]
+    {
+        let running = running.per_database();
+        let named = key.map_or(by_name(&running), |key| by_name(&running).once_for(key));
+        during_run(&running, &database, || {
+            let error = named.mark_done(&mut database.connect()).unwrap_err();
+            assert_matches!(&error, JobError::RunInProgress { .. } if error.is_transient() && !error.work_ran());
+            assert_eq!(database.status(&running).state, JobState::Running);
+        });
+        assert_eq!(database.status(&running).runs, 1);
+    }
+}
+
+/// The lock's holder may have found the job due, and may be about to record its start.
+#[test]
+fn it_is_refused_while_the_jobs_lock_is_held_under_either_name() {
+    let (database, job) = (database_with_ledger(), job("starting").once_for(1));
+    let conn = &mut database.connect();
+    for lock in [job.lock_name(), job.clone().per_database().lock_name_on(conn).unwrap()] {
+        let _holder = hold_elsewhere(lock.as_str());
+        assert_matches!(job.mark_done(conn), Err(JobError::Lock(NamedLockError::Timeout { .. })));
+    }
+    assert_eq!(job.status(conn).unwrap(), None);
+}
+
+#[test]
+fn it_is_refused_inside_a_transaction() {
+    let (database, job) = (database_with_ledger(), job("inside").once_for(1));
+    let refused = database.connect().transaction(|conn| job.mark_done(conn));
+    assert_matches!(refused, Err(JobError::Lock(NamedLockError::OpenTransaction { .. })));
+}
+
+#[test]
+fn a_key_is_done_or_still_given_up_whichever_statement_fails() {
+    let database = database_with_ledger();
+    let observer = &mut database.connect();
+    for failure in statement_failures(&database.tcp_url()) {
+        let (job, mut conn) = (job("each").once_for("key").max_attempts(1), failure.connect());
+        run_and_fail(&job, observer);
+        let result = job.mark_done(&mut conn);
+        failure.finish(&mut conn);
+        assert_free_soon(job.name().as_str());
+        let status = job.status(observer).unwrap().unwrap();
+        let is_done = matches!(status.state, JobState::Succeeded { .. });
+        assert!(is_done || result.is_err() && status.given_up, "{result:?}, {status:?}");
+    }
+}
+
+#[cfg(feature = "async")]
+#[tokio::test]
+async fn it_can_be_spawned_on_an_async_connection() {
+    let (database, job) = (database_with_ledger(), job("async").once_for(1));
+    let mut conn = testkit::nonblocking::polling::connect_to(&database.tcp_url()).await;
+    let spawned = diesel_named_lock::nonblocking::job::SingletonJob::from(job.clone());
+    tokio::spawn(async move { spawned.mark_done(&mut conn).await }).await.unwrap().unwrap();
+    assert_eq!(run(&job, &mut database.connect()).unwrap(), NEVER_AGAIN);
+}
