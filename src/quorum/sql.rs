@@ -48,12 +48,14 @@ pub(crate) fn catch_up<C: AnyConnection>(conn: &mut C, cluster: Cluster) -> Quer
     let wait = match cluster {
         // `wsrep_dirty_reads` would switch the wait off.
         Cluster::Galera => "SET STATEMENT wsrep_sync_wait = 1, wsrep_dirty_reads = 0 FOR SELECT 1",
-        // A statement waits only if it reads a table, and every account may read this one.
+        // A statement waits only if it reads a table, and every account may read this one. MySQL 8.0.14 to
+        // 8.0.26 would not wait for a `DO`.
         Cluster::Group => {
             "SET @named_lock_consistency = @@session.group_replication_consistency, \
                  SESSION group_replication_consistency = 'BEFORE'; \
-             DO (SELECT 1 FROM information_schema.ENGINES LIMIT 1); \
-             SET SESSION group_replication_consistency = @named_lock_consistency, @named_lock_consistency = NULL"
+             SELECT 1 FROM information_schema.ENGINES LIMIT 1 INTO @named_lock_waited; \
+             SET SESSION group_replication_consistency = @named_lock_consistency, @named_lock_consistency = NULL, \
+                 @named_lock_waited = NULL"
         }
     };
     // Only the first statement of a transaction waits, and with chained commits, a transaction is always open.

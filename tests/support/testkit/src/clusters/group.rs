@@ -68,7 +68,10 @@ fn start_member(mode: Mode, number: usize, ports: &[u16]) -> Server {
     ];
     let server = start(&[&options, release_options].concat());
     // Forget any transactions from this server's own setup, because they are not part of the group's history.
-    connect_to(&server).batch_execute(if is_5_7 { "RESET MASTER" } else { "RESET BINARY LOGS AND GTIDS" }).unwrap();
+    let has_old_syntax = matches!(server.product(), Product::MySql5_7 | Product::MySql8_0);
+    connect_to(&server)
+        .batch_execute(if has_old_syntax { "RESET MASTER" } else { "RESET BINARY LOGS AND GTIDS" })
+        .unwrap();
     server
 }
 
