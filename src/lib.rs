@@ -151,6 +151,7 @@ mod lock;
 #[cfg(feature = "migrations")]
 pub mod migration;
 mod name;
+mod nesting;
 #[cfg(feature = "async")]
 pub mod nonblocking;
 #[cfg(feature = "operator")]
@@ -177,6 +178,7 @@ pub use self::{
     lock::blocking::{ext::NamedLockExt, guard::NamedLockGuard, keep_alive::WatchedGuard},
 };
 pub use self::{
+    driver::hook::LockInstrumentation,
     error::{
         NamedLockError,
         guard::{GuardError, KeepAliveError},

@@ -9,7 +9,7 @@ use std::{
 /// The layers, lowest first. A module may import only from layers below its own, which rules out cycles.
 const LAYERS: [&[&str]; 10] = [
     &["escape"],
-    &["name", "session", "time", "timestamp"],
+    &["name", "nesting", "session", "time", "timestamp"],
     &["error", "queue", "statement"],
     &["driver"],
     &["section"],

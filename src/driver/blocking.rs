@@ -17,15 +17,13 @@ use diesel::{
 };
 
 use super::{
-    Driver,
-    abort_counts::AbortCounts,
-    cache,
+    Driver, cache,
     connection::AnyConnection,
     history::History,
-    hook::{self, Hook},
+    hook::{self, LockInstrumentation},
     kind::wraps_async,
     proxysql,
-    retry::{Failed, error_number},
+    retry::{Failed, error_number, may_be_closed},
     status,
 };
 use crate::statement::{
@@ -84,22 +82,21 @@ impl<C: AnyConnection> Driver<C> for Blocking {
     }
 
     fn clear_cache_if_failed(conn: &mut C) {
-        if hook::has_failed(conn) == Some(true) {
+        if hook::has_failed(conn.instrumentation()) == Some(true) {
             cache::clear(conn);
         }
     }
 
     fn start_watching(conn: &mut C) -> bool {
-        let is_first = hook::is_unset(conn.instrumentation());
-        if is_first {
-            conn.set_instrumentation(Hook::default());
+        if hook::is_unset(conn.instrumentation()) {
+            conn.set_instrumentation(LockInstrumentation::alone());
         }
         // The cache of a wrapped async connection is not cleared after failures.
-        is_first && !wraps_async::<C>()
+        hook::start(conn.instrumentation(), wraps_async::<C>()) && !wraps_async::<C>()
     }
 
     fn with_history<T>(conn: &mut C, access: impl FnOnce(&mut History) -> T) -> Option<T> {
-        hook::history(conn.instrumentation()).map(access)
+        hook::find(conn.instrumentation()).map(|hook| access(&mut hook.history))
     }
 
     fn uses_mysql_async() -> bool {
@@ -108,7 +105,7 @@ impl<C: AnyConnection> Driver<C> for Blocking {
 
     /// Does nothing if the application has its own hook, because the batch would then be repeated for each section.
     fn prepare_for_set(conn: &mut C) {
-        let is_needed = match conn.instrumentation().downcast_mut::<Hook>() {
+        let is_needed = match hook::find(conn.instrumentation()) {
             Some(hook) => !mem::replace(&mut hook.is_ready_for_set, true),
             None => hook::is_unset(conn.instrumentation()),
         };
@@ -128,12 +125,10 @@ impl<C: AnyConnection> Driver<C> for Blocking {
     }
 
     async fn kill_own(conn: &mut C, statement: KillOwn) -> bool {
-        if Self::execute(conn, statement).await.is_err() {
-            // The server may have refused to prepare the statement (`max_prepared_stmt_count`), so also send it as
-            // text. If the session was already killed, this second attempt fails at once.
-            let _ = conn.batch_execute(&statement.sql());
-        }
-        true
+        // The server may refuse to prepare the statement (`max_prepared_stmt_count`), so also send it as text. If the
+        // session was already killed, this second attempt fails at once.
+        Self::execute(conn, statement).await.is_ok()
+            || !conn.batch_execute(&statement.sql()).is_err_and(|error| may_be_closed(&error))
     }
 
     async fn roll_back_innermost(conn: &mut C) -> QueryResult<()> {
@@ -162,10 +157,6 @@ impl<C: AnyConnection> Driver<C> for Blocking {
         status::change_depth(conn, TransactionDepthChange::IncreaseDepth)
     }
 
-    fn aborts(conn: &mut C) -> AbortCounts {
-        status::aborts(conn)
-    }
-
     fn requires_rollback(conn: &mut C) -> bool {
         status::requires_rollback(conn)
     }
@@ -186,7 +177,7 @@ where
     Mariadb: QueryMetadata<S::SqlType>,
 {
     let send = |conn: &mut C| first_row(conn, statement).map_err(|error| map_error(conn, error));
-    let row = if statement.is_cached() { cache::clear_on_error(conn, send) } else { hook::ignore_failure(conn, send) };
+    let row = if statement.is_cached() { cache::clear_on_error(conn, send) } else { cache::ignore_failure(conn, send) };
     row.map(|row| statement.read(row))
 }
 

@@ -20,6 +20,7 @@ use super::{
     connection::AnyConnection,
     hook,
     kind::wraps_async,
+    retry::may_be_closed,
 };
 use crate::statement::backend::NamedLockBackend;
 
@@ -41,11 +42,22 @@ pub(super) fn clear_on_error<C: AnyConnection, T, E>(
     result.inspect_err(|_| clear(conn))
 }
 
+/// Calls `send` without recording a failure. Use this for an uncached query, whose failure is no reason to clear the
+/// cache.
+pub(super) fn ignore_failure<C: AnyConnection, T>(conn: &mut C, send: impl FnOnce(&mut C) -> T) -> T {
+    let had_failed = hook::has_failed(conn.instrumentation());
+    let result = send(conn);
+    if had_failed == Some(false) {
+        hook::reset(conn.instrumentation());
+    }
+    result
+}
+
 /// Clears the cache after a failed statement, unless the connection wraps an async one.
 pub(crate) fn clear<C: AnyConnection>(conn: &mut C) {
     // mysql_async never hangs on a failed statement, and clearing its cache would leave all the cached statements open
     // on the server.
-    if wraps_async::<C>() { hook::reset(conn) } else { clear_on_any_driver(conn) }
+    if wraps_async::<C>() { hook::reset(conn.instrumentation()) } else { clear_on_any_driver(conn) }
 }
 
 /// Clears the cache. If the probe can't determine whether the cache was enabled, the cache stays disabled, which is
@@ -62,7 +74,7 @@ pub(crate) fn clear_on_any_driver<C: AnyConnection>(conn: &mut C) {
     if was_on == Some(true) {
         conn.set_prepared_statement_cache_size(CacheSize::Unbounded);
     }
-    hook::reset(conn);
+    hook::reset(conn.instrumentation());
 }
 
 /// Clears the cache without executing a statement, because a statement may have failed before our hook was installed.
@@ -71,13 +83,16 @@ pub(crate) fn clear_on_any_driver<C: AnyConnection>(conn: &mut C) {
 /// That query is a cacheable statement that nothing else sends. If the cache is enabled, the hook has therefore just
 /// seen Diesel cache it. Later, this would prove nothing, since the application may disable the cache.
 pub(super) fn clear_after_first_query<C: AnyConnection>(conn: &mut C) {
-    if hook::has_cached(conn) {
+    if hook::find(conn.instrumentation()).is_some_and(|hook| hook.has_cached) {
         // An application's wrapper around a connection may implement the method below as a stub that panics. Nothing is
         // known to have failed, so let the section continue.
         let _ = catch_unwind(AssertUnwindSafe(|| {
             switch_off(conn);
             conn.set_prepared_statement_cache_size(CacheSize::Unbounded);
         }));
+    } else if hook::is_applications(conn.instrumentation()) {
+        // This hook may have replaced an earlier one, under which the query was already cached.
+        clear(conn);
     }
 }
 
@@ -85,10 +100,11 @@ fn switch_off<C: AnyConnection>(conn: &mut C) {
     conn.set_prepared_statement_cache_size(CacheSize::Disabled);
 }
 
-/// Makes one attempt at the probe, and returns `None` if it fails.
+/// Makes one attempt at the probe, and returns `None` if it fails and is worth repeating.
 fn probe<C: AnyConnection, const KEY: u8>(conn: &mut C, first: Probe<KEY>) -> Option<bool> {
     let probed = is_on(conn, first);
     match ready(abort::pass_on::<Blocking, C, _>(conn, probed, Sent::Prepared)) {
+        Ok(Err(error)) if may_be_closed(&error) => Some(false),
         Ok(probed) => probed.ok(),
         Err(abort) => {
             ready(abort::kill_session::<Blocking, C>(conn, "clearing the statement cache", &abort));

@@ -11,8 +11,8 @@ use crate::statement::session::{ExpireOwn, KillOwn};
 pub(crate) async fn kill_own<D: Driver<C>, C>(conn: &mut C) {
     D::mark_broken(conn);
     // `KILL QUERY` may interrupt the statement. We can't detect the interruption, because on MySQL and on Galera, a
-    // successful attempt gets an error too. We therefore make several attempts. Once the connection is gone, the
-    // remaining statements send nothing.
+    // successful attempt gets an error too. We therefore make several attempts. They end once the connection is
+    // gone.
     let mut pauses = pauses();
     while D::kill_own(conn, KillOwn::WithoutCommit).await {
         let Some(pause) = pauses.next() else {

@@ -16,8 +16,11 @@
 //! Both drivers use `retry` to retry failed statements and to read the server's error number, `abort` to recognise the
 //! error that a retry must not hide, and `kill` to end their own session. `connection` defines the public connection
 //! traits, and `access` lets a section reach a connection that is borrowed, owned or wrapped.
-//! `transaction` and `prepared_transaction` send transaction statements without Diesel's transaction manager. The
-//! `hook` also keeps the session's `history` and its `abort_counts`.
+//! `transaction` and `prepared_transaction` send transaction statements without Diesel's transaction manager.
+//!
+//! `open_transaction` is the only module that answers whether the server has a transaction open, from the `state` that
+//! a query returns or from a test statement. The `hook` keeps the session's `history`, which includes the last answer
+//! and the `abort_counts`.
 //!
 //! # Terms
 //!
@@ -43,11 +46,13 @@ pub(crate) mod kill;
 pub(crate) mod kind;
 #[cfg(feature = "async")]
 pub(crate) mod nonblocking;
+pub(crate) mod open_transaction;
 pub(crate) mod out_of_sync;
 #[cfg(feature = "blocking")]
 pub(crate) mod prepared_transaction;
 pub(crate) mod proxysql;
 pub(crate) mod retry;
+pub(crate) mod state;
 pub(crate) mod status;
 #[cfg(test)]
 pub(crate) mod test_doubles;
@@ -58,7 +63,6 @@ use std::time::Duration;
 use diesel::{expression::QueryMetadata, mysql::Mysql, query_builder::Query, result::QueryResult};
 
 use self::{
-    abort_counts::AbortCounts,
     history::History,
     retry::{Failed, error_number},
 };
@@ -161,7 +165,8 @@ pub(crate) trait Driver<C> {
     /// Executes `sql` as plain text. Use this for statements that can't be prepared.
     async fn batch(conn: &mut C, sql: &str) -> QueryResult<()>;
 
-    /// Makes one attempt to kill this connection's own session. Returns `false` if the attempt timed out.
+    /// Makes one attempt to kill this connection's own session. Returns `false` if another attempt is useless,
+    /// because this one has timed out or has found the connection closed.
     ///
     /// Errors are ignored, because a successful `statement` may end the session before it responds.
     async fn kill_own(conn: &mut C, statement: KillOwn) -> bool;
@@ -189,11 +194,6 @@ pub(crate) trait Driver<C> {
     /// Makes Diesel believe that a transaction has begun.
     fn set_in_transaction(_conn: &mut C) -> QueryResult<()> {
         Ok(())
-    }
-
-    /// Returns the connection's counts of the errors that may abort the open transaction.
-    fn aborts(_conn: &mut C) -> AbortCounts {
-        AbortCounts::default()
     }
 
     /// Returns whether Diesel has flagged the open transaction, after a deadlock or a failed rollback to a savepoint.

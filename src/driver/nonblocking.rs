@@ -22,15 +22,14 @@ use tokio::time::{sleep, timeout};
 use super::{
     Driver,
     abort::is_abort,
-    abort_counts::AbortCounts,
     close::Handle,
     connection::nonblocking::AnyConnection,
     history::History,
-    hook::{self, Hook},
+    hook::{self, LockInstrumentation},
     idle_scope::response_limit,
     kill::kill_own,
     out_of_sync::OutOfSync,
-    retry::pauses,
+    retry::{may_be_closed, pauses},
     status::nonblocking as status,
 };
 use crate::statement::{
@@ -116,13 +115,14 @@ impl<C: AnyConnection, H: Handle<Conn = C>> Driver<H> for Nonblocking {
 
     fn start_watching(handle: &mut H) -> bool {
         if hook::is_unset(handle.conn().instrumentation()) {
-            handle.conn().set_instrumentation(Hook::default());
+            handle.conn().set_instrumentation(LockInstrumentation::alone());
         }
+        hook::start(handle.conn().instrumentation(), true);
         false
     }
 
     fn with_history<T>(handle: &mut H, access: impl FnOnce(&mut History) -> T) -> Option<T> {
-        hook::history(handle.conn().instrumentation()).map(access)
+        hook::find(handle.conn().instrumentation()).map(|hook| access(&mut hook.history))
     }
 
     /// A [`ROLLBACK`] has no time limit, because undoing a large transaction can take a long time.
@@ -146,7 +146,7 @@ impl<C: AnyConnection, H: Handle<Conn = C>> Driver<H> for Nonblocking {
                 handle.close_or_kill();
                 return false;
             }
-            Ok(Err(_)) => drop(Self::execute(handle, statement).await),
+            Ok(Err(_)) => return !Self::execute(handle, statement).await.is_err_and(|error| may_be_closed(&error)),
             Ok(Ok(())) => {}
         }
         true
@@ -176,10 +176,6 @@ impl<C: AnyConnection, H: Handle<Conn = C>> Driver<H> for Nonblocking {
 
     fn set_in_transaction(handle: &mut H) -> QueryResult<()> {
         status::set_in_transaction(handle.conn())
-    }
-
-    fn aborts(handle: &mut H) -> AbortCounts {
-        status::aborts(handle.conn())
     }
 
     fn requires_rollback(handle: &mut H) -> bool {

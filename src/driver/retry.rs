@@ -1,6 +1,6 @@
 //! Retries failed statements, and reads the server's error number, which Diesel does not expose.
 
-use std::{iter::Map, ops::Range, time::Duration};
+use std::{iter::Map, mem, ops::Range, time::Duration};
 
 use diesel::{
     expression::QueryMetadata,
@@ -34,6 +34,9 @@ const CONFLICT_IN_GROUP: i32 = 3101;
 /// The error numbers for a write that was refused because of `read_only`, `super_read_only` or `innodb_read_only`.
 pub(crate) const READ_ONLY: [i32; 4] = [1036, 1290, 1836, 1874];
 
+/// The SQLSTATE of errors that have no specific one. The C client libraries also use it for their own errors.
+pub(super) const GENERAL_ERROR: &str = "HY000";
+
 /// Evaluates `$attempt` until it succeeds or `$policy` allows no further retry. The policy is a [`RetryOn`],
 /// [`AnyError`] or [`DeferAbort`]. Only the last of these retries after an [abort].
 ///
@@ -61,8 +64,7 @@ pub(crate) use retry;
 pub(crate) enum RetryOn {
     /// `KILL QUERY` interrupted the statement. Any surrounding transaction is still open.
     QueryKilled,
-    /// The error number could not be read, because the connection is gone or the query for the number was also
-    /// interrupted.
+    /// The error number could not be read, because the query for the number was also interrupted.
     UnreadableError,
     /// The cause is unknown, because the session keeps no record of errors. Don't use this for a statement that depends
     /// on its transaction, since the error may have been a deadlock that ended the transaction.
@@ -81,7 +83,8 @@ impl RetryOn {
     ) -> Result<Duration, Failed> {
         let number = error_number::<D, C>(conn, &mut error).await;
         let Failed { error, .. } = Failed::new::<D, C>(conn, number, error);
-        let may_retry = self.includes(number) && !is_abort::<D, C>(conn, &error);
+        let is_closed = number.is_none() && may_be_closed(&error);
+        let may_retry = self.includes(number) && !is_closed && !is_abort::<D, C>(conn, &error);
         D::clear_cache(conn);
         if number.is_some_and(|number| READ_ONLY.contains(&number)) {
             // The server may be a demoted primary, so the pool should reconnect.
@@ -176,8 +179,7 @@ type Pauses = Map<Range<u32>, fn(u32) -> Duration>;
 /// Returns the pauses between the attempts to send one statement. The pauses allow for 20 attempts within about 20 ms.
 ///
 /// The pauses are needed because `KILL QUERY` may interrupt several statements in a row, and without pauses all
-/// attempts would be used up within 3 ms. The attempts on a closed connection also take the full 20 ms, because Diesel
-/// does not distinguish a closed connection from an interruption.
+/// attempts would be used up within 3 ms.
 pub(crate) fn pauses() -> Pauses {
     const ATTEMPTS: u32 = 20;
     const WITHOUT_PAUSE: u32 = 3;
@@ -190,11 +192,13 @@ pub(crate) fn pauses() -> Pauses {
 pub(crate) struct Attempts {
     first: Option<Error>,
     pauses: Pauses,
+    /// Whether the last error [may mean that the connection is closed](may_be_closed).
+    may_be_closed: bool,
 }
 
 impl Attempts {
     pub(crate) fn new() -> Self {
-        Self { first: None, pauses: pauses() }
+        Self { first: None, pauses: pauses(), may_be_closed: false }
     }
 
     /// Returns the pause before the next attempt. When no attempts are left, returns the first error, because later
@@ -203,8 +207,10 @@ impl Attempts {
         if OutOfSync::is(&error) {
             return Err(error);
         }
+        // One such error may be the server's, for example about a statement that it no longer has prepared.
+        let is_closed = mem::replace(&mut self.may_be_closed, may_be_closed(&error)) && self.may_be_closed;
         let first = self.first.take().unwrap_or(error);
-        let Some(pause) = self.pauses.next() else { return Err(first) };
+        let Some(pause) = self.pauses.next().filter(|_| !is_closed) else { return Err(first) };
         self.first = Some(first);
         Ok(pause)
     }
@@ -244,6 +250,12 @@ pub(crate) fn has_state(error: &Error, state: &str) -> bool {
     matches!(error, Error::DatabaseError(_, info) if info.sqlstate().is_some_and(|own| own.as_str() == state))
 }
 
+/// Returns whether `error` may come from the driver instead of the server, as it does on a closed connection. Diesel
+/// has no kind for that. An interruption by `KILL QUERY` always has a specific SQLSTATE.
+pub(super) fn may_be_closed(error: &Error) -> bool {
+    matches!(error, Error::DatabaseError(_, info) if info.sqlstate().is_none()) || has_state(error, GENERAL_ERROR)
+}
+
 /// Reads the error number of `error` from the server. Call this right after the failure, before any other statement.
 ///
 /// Also returns [`DEADLOCK`] if one of the statements that read the number receives an [abort]. If one of them finds
@@ -281,8 +293,6 @@ pub(crate) async fn error_number<D: Driver<C>, C>(conn: &mut C, error: &mut Erro
 
 #[cfg(test)]
 mod tests {
-    use diesel::result::DatabaseErrorKind;
-
     use super::*;
 
     /// Without pauses, a short burst of `KILL QUERY` could interrupt every attempt.
@@ -298,7 +308,7 @@ mod tests {
 
     #[test]
     fn the_first_error_is_returned_after_the_last_attempt() {
-        let error = |text: &str| Error::DatabaseError(DatabaseErrorKind::Unknown, Box::new(text.to_owned()));
+        let error = |text: &str| Error::QueryBuilderError(text.into());
         let mut attempts = Attempts::new();
         let mut failed = |text| attempts.next_pause(error(text));
         failed("the cause").unwrap();

@@ -9,7 +9,7 @@ use diesel::{
     result::QueryResult,
 };
 
-use super::{abort_counts::AbortCounts, connection::AnyConnection, hook};
+use super::connection::AnyConnection;
 
 /// Returns how many transactions and savepoints are open, as far as Diesel knows. A test transaction does not count.
 ///
@@ -33,24 +33,14 @@ fn depth_with_test<C: AnyConnection>(conn: &mut C) -> QueryResult<u32> {
     Ok(depth.map_or(0, Into::into))
 }
 
-/// Returns the connection's counts of the errors that may abort the open transaction.
-///
-/// Without our hook, this falls back on Diesel's flag. That flag is set only after the deadlock of a prepared
-/// statement, and after a failure to roll back to a savepoint.
-pub(crate) fn aborts<C: AnyConnection>(conn: &mut C) -> AbortCounts {
-    hook::aborts(conn.instrumentation())
-        .unwrap_or_else(|| flagged_deadlock(C::TransactionManager::transaction_manager_status_mut(conn)))
-}
-
 /// Returns whether Diesel has flagged the open transaction, after a deadlock or a failure to roll back to a savepoint.
 pub(super) fn requires_rollback<C: AnyConnection>(conn: &mut C) -> bool {
-    flagged_deadlock(C::TransactionManager::transaction_manager_status_mut(conn)).certain > 0
+    is_flagged(C::TransactionManager::transaction_manager_status_mut(conn))
 }
 
-fn flagged_deadlock(status: &mut TransactionManagerStatus) -> AbortCounts {
+fn is_flagged(status: &mut TransactionManagerStatus) -> bool {
     let open = status.transaction_state().ok().and_then(|state| state.in_transaction.as_ref());
-    let is_flagged = open.is_some_and(|open| open.requires_rollback_maybe_up_to_top_level);
-    AbortCounts { certain: is_flagged.into(), ..AbortCounts::default() }
+    open.is_some_and(|open| open.requires_rollback_maybe_up_to_top_level)
 }
 
 /// Tells Diesel that a transaction was begun or ended without Diesel's transaction manager.

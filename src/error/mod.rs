@@ -18,6 +18,7 @@ use self::{
 };
 use crate::{
     name::{InvalidName, LockName},
+    nesting::Origin,
     session::{ConnectionId, InvalidIdleLimit, SessionInfo},
 };
 
@@ -93,6 +94,8 @@ pub enum NamedLockError {
         /// queried. The field then contains only the connection id of the section that holds the lock. The field is
         /// `None` if the section at the front of the queue had not yet acquired the lock either.
         holder: Option<Box<SessionInfo>>,
+        #[doc(hidden)]
+        origin: Origin,
     },
 
     /// A [`NamedLockPool`](crate::pool::NamedLockPool) could not check out a connection in time, so the lock was not
@@ -117,6 +120,8 @@ pub enum NamedLockError {
         // cause that the message already includes. Other errors use the same prefix if their message includes the
         // cause.
         r#source: Box<dyn Error + Send + Sync>,
+        #[doc(hidden)]
+        origin: Origin,
     },
 
     /// The session variable `pseudo_thread_id` is set, so `CONNECTION_ID()` does not return the session's real id.
@@ -151,6 +156,8 @@ pub enum NamedLockError {
     ReadOnly {
         /// The name of the lock, or of the first lock if the section has several.
         name: LockName,
+        #[doc(hidden)]
+        origin: Origin,
     },
 
     /// mysql_async seems to have left the server that the URL names, and to have reconnected through a Unix socket on
@@ -261,6 +268,8 @@ pub enum NamedLockError {
         name: LockName,
         /// The server's error. `None` if the deadlock was found in the queue of this process.
         source: Option<Diesel>,
+        #[doc(hidden)]
+        origin: Origin,
     },
 
     /// The attempt to acquire the lock was interrupted, but the connection is still usable. The closure has not run,
@@ -292,6 +301,8 @@ pub enum NamedLockError {
         /// The server's error. `None` if the server returned an unexpected result instead of an error. For example,
         /// MariaDB returns NULL for an interrupted wait.
         source: Option<Diesel>,
+        #[doc(hidden)]
+        origin: Origin,
     },
 
     /// The closure has run, but afterwards the server did not confirm that this session still held the lock. Another
@@ -391,6 +402,8 @@ pub enum NamedLockError {
         name: LockName,
         /// Diesel's error.
         source: Diesel,
+        #[doc(hidden)]
+        origin: Origin,
     },
 
     /// The server refused the request for the lock, and `source` gives the reason. The closure has not run, and the
@@ -431,9 +444,8 @@ impl NamedLockError {
 
     /// Returns whether the closure has run. Check this before you retry a section.
     ///
-    /// The result describes **the section that created the error**. If a closure propagates the `Timeout` of a nested
-    /// section, this method returns `false` although the outer closure has run. To tell the closure's error from the
-    /// lock's error, use [`NamedLock::section`](crate::NamedLock::section).
+    /// A [transient](Self::is_transient) error of a nested section describes the outer section once the outer closure
+    /// has ended, so the result is then `true`. Any other error describes the section that created it.
     ///
     /// The result is `true` for [`Lost`](Self::Lost), [`ConnectionSwapped`](Self::ConnectionSwapped),
     /// [`TransactionLeftOpen`](Self::TransactionLeftOpen) and [`TransactionAborted`](Self::TransactionAborted).
@@ -456,14 +468,13 @@ impl NamedLockError {
                 | Self::TransactionLeftOpen { .. }
                 | Self::TransactionAborted { .. }
                 | Self::Database(_)
-        )
+        ) || self.origin().is_some_and(Origin::has_ended)
     }
 
     /// Returns `true` if the closure has not run and the same call may succeed later.
     ///
-    /// The result describes **the section that created the error**. That section may be nested in an outer closure that
-    /// has already written data. Before you retry, also check that the outer closure has not started, as [the example
-    /// in the guide](crate::docs::timeouts_and_retries#retrying) does.
+    /// An error of a nested section is transient only until the closure around it has ended, because a retry would then
+    /// run that closure again. That does not apply to a section on a thread or task that the closure has spawned.
     ///
     /// The result is `true` for [`Timeout`](Self::Timeout), [`NoConnection`](Self::NoConnection),
     /// [`Interrupted`](Self::Interrupted), [`Broken`](Self::Broken), [`ReadOnly`](Self::ReadOnly) and
@@ -481,15 +492,20 @@ impl NamedLockError {
     /// ```
     #[must_use]
     pub fn is_transient(&self) -> bool {
-        matches!(
-            self,
-            Self::Timeout { .. }
-                | Self::NoConnection { .. }
-                | Self::Deadlock { .. }
-                | Self::Interrupted { .. }
-                | Self::Broken { .. }
-                | Self::ReadOnly { .. }
-        )
+        self.origin().is_some_and(|origin| !origin.has_ended())
+    }
+
+    /// Returns `None` unless the error is of a transient kind.
+    fn origin(&self) -> Option<&Origin> {
+        match self {
+            Self::Timeout { origin, .. }
+            | Self::NoConnection { origin, .. }
+            | Self::Deadlock { origin, .. }
+            | Self::Interrupted { origin, .. }
+            | Self::Broken { origin, .. }
+            | Self::ReadOnly { origin, .. } => Some(origin),
+            _ => None,
+        }
     }
 }
 

@@ -105,6 +105,7 @@ mod tests {
 
     use super::*;
     use crate::error::NamedLockError;
+    use crate::nesting::Origin;
 
     fn ms(time: u64) -> Duration {
         Duration::from_millis(time)
@@ -133,11 +134,12 @@ mod tests {
             waited: ms(1),
             in_queue: Duration::ZERO,
             source: "out of order".into(),
+            origin: Origin::here(),
         };
         let errors = [
             no_connection,
             NamedLockError::Refused { name: name(), source: cause() },
-            NamedLockError::Broken { name: name(), source: cause() },
+            NamedLockError::Broken { name: name(), source: cause(), origin: Origin::here() },
         ];
         for error in &errors {
             let chain = successors(Some(error as &dyn Error), |&error| error.source());

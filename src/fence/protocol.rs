@@ -4,12 +4,13 @@ use diesel::result::Error as Diesel;
 
 use super::{FencingToken, error::FenceError, sql};
 use crate::{
+    driver::state::read_state,
     driver::{
         Driver,
         retry::{Failed, UNKNOWN_COLUMN},
     },
     name::{self, LockName},
-    section::raw_transaction::{commit_unless_raw, read_state},
+    section::raw_transaction::commit_unless_raw,
 };
 
 pub(crate) async fn next_token<D: Driver<C>, C>(conn: &mut C, name: LockName) -> Result<FencingToken, FenceError> {

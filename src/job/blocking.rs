@@ -28,6 +28,7 @@ use crate::{
         watch::Watch,
     },
     name::{LockName, names::Names},
+    nesting,
     section::acquire::Request,
 };
 
@@ -318,7 +319,9 @@ impl SingletonJob {
     /// errors are those of [`make_due`](Self::make_due) and of a section.
     pub fn mark_done<C: AnyConnection>(&self, conn: &mut C) -> Result<(), JobError> {
         let lock = ready(self.prepare_mark::<Blocking, C>(conn))?;
-        lock.run(conn, |conn| ready(self.record_done::<Blocking, C>(conn)))
+        let mut active = section::enter(conn, &lock)?;
+        let recorded = ready(self.record_done::<Blocking, C>(active.conn()));
+        active.finish(recorded).1.into_result()
     }
 
     /// Removes each of the job's keys whose last run ended more than `age` ago, and returns the number of removed keys.
@@ -368,7 +371,7 @@ impl SingletonJob {
         work: impl FnOnce(&mut P::Outer, JobRun) -> Result<T, E>,
     ) -> Result<JobOutcome<T>, E> {
         if !self.has_ledger() {
-            return work(active.outer(), UNRECORDED).map(JobOutcome::Ran);
+            return nesting::call(|| work(active.outer(), UNRECORDED)).map(JobOutcome::Ran);
         }
         let started = match start(self, active.conn(), autocommits) {
             Ok(started) => started,
@@ -409,6 +412,10 @@ fn acquire<P: BlockingAccess>(
 /// Records the start of a run. With `lock_per_key`, the caller holds only the key lock, so this function also holds the
 /// job's lock while it records the start.
 fn start<C: AnyConnection>(job: &SingletonJob, conn: &mut C, autocommits: bool) -> Result<Started, Skip> {
-    let start = |conn: &mut C| ready(job.start::<Blocking, C>(conn, autocommits));
-    if job.has_key_lock { job.start_result(acquire(job, conn, job.start_lock()?)?.run(start)) } else { start(conn) }
+    if !job.has_key_lock {
+        return ready(job.start::<Blocking, C>(conn, autocommits));
+    }
+    let mut active = acquire(job, conn, job.start_lock()?)?;
+    let started = ready(job.start::<Blocking, C>(active.conn(), autocommits));
+    job.start_result(active.finish(started).1)
 }

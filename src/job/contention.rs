@@ -14,6 +14,7 @@ use crate::{
     driver::Driver,
     error::NamedLockError,
     name::LockName,
+    nesting::Origin,
     section::{
         acquire::Request,
         queries::{describe_session, who_holds},
@@ -159,8 +160,8 @@ impl SingletonJob {
         }
         let job = self.name().clone();
         Err(Skip::Error(match self.key.clone() {
-            Some(key) => JobError::OtherKeyRunning { job, key, holder },
-            None => JobError::OtherWorkRunning { job, holder },
+            Some(key) => JobError::OtherKeyRunning { job, key, holder, origin: Origin::here() },
+            None => JobError::OtherWorkRunning { job, holder, origin: Origin::here() },
         }))
     }
 

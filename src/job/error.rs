@@ -8,6 +8,7 @@ use crate::{
     driver::retry::Failed,
     error::{NamedLockError, recover, text::held_by},
     name::{LockName, text::excerpt},
+    nesting::Origin,
     session::SessionInfo,
     timestamp::format_time,
 };
@@ -134,6 +135,8 @@ pub enum JobError {
         /// Whether the cause was a lost connection, an interrupt, a conflict with another transaction, or a read-only
         /// server.
         is_transient: bool,
+        #[doc(hidden)]
+        origin: Origin,
     },
 
     /// The closure has run and returned `Ok`, but the server did not confirm that the end of the run was written to the
@@ -228,6 +231,8 @@ pub enum JobError {
         key: Option<String>,
         /// The session of the run.
         session: Box<SessionInfo>,
+        #[doc(hidden)]
+        origin: Origin,
     },
 
     /// A period, an offset or a limit of retries is invalid, or two options conflict. No I/O took place.
@@ -273,6 +278,8 @@ pub enum JobError {
         key: String,
         /// The session that holds the lock, or `None` if the lock had just been released.
         holder: Option<Box<SessionInfo>>,
+        #[doc(hidden)]
+        origin: Origin,
     },
 
     /// The job is due for its period or interval, but its lock could not be acquired in time, and the holder is not
@@ -290,6 +297,8 @@ pub enum JobError {
         job: LockName,
         /// The session that holds the lock, or `None` if the lock had just been released.
         holder: Option<Box<SessionInfo>>,
+        #[doc(hidden)]
+        origin: Origin,
     },
 
     /// The job is not due, but only because a schedule with shorter periods has recently run under the same name. As
@@ -343,8 +352,7 @@ impl JobError {
     /// [`CommitFailed`](Self::CommitFailed) and [`CommittedEarly`](Self::CommittedEarly). For [`Lock`](Self::Lock), it
     /// is the result of [`NamedLockError::work_ran`].
     ///
-    /// The result describes the call that created the error. If your closure passes on the error of a nested job or
-    /// section, `work_ran` refers to the nested closure, and may be false even though your closure has run.
+    /// It is also true for a transient error of a nested job or section, once the closure around it has ended.
     ///
     /// ```
     /// # use diesel_named_lock::job::SingletonJob;
@@ -355,7 +363,8 @@ impl JobError {
     pub fn work_ran(&self) -> bool {
         match self {
             Self::Lock(error) => error.work_ran(),
-            _ => matches!(self, Self::NotRecorded { .. } | Self::CommitFailed { .. } | Self::CommittedEarly { .. }),
+            Self::NotRecorded { .. } | Self::CommitFailed { .. } | Self::CommittedEarly { .. } => true,
+            _ => self.origin().is_some_and(Origin::has_ended),
         }
     }
 
@@ -363,19 +372,23 @@ impl JobError {
     ///
     /// Transient errors are [`OtherKeyRunning`](Self::OtherKeyRunning), [`OtherWorkRunning`](Self::OtherWorkRunning),
     /// [`RunInProgress`](Self::RunInProgress), some cases of [`Ledger`](Self::Ledger), and the lock errors for which [`NamedLockError::is_transient`] is
-    /// true. As with [`work_ran`](Self::work_ran), the result describes the call that created the error, which may
-    /// be a job or section nested inside your closure.
+    /// true. An error of a nested job is transient only until the closure around it has ended.
     #[must_use]
     pub fn is_transient(&self) -> bool {
         match self {
             Self::Lock(error) => error.is_transient(),
-            _ => matches!(
-                self,
-                Self::OtherKeyRunning { .. }
-                    | Self::OtherWorkRunning { .. }
-                    | Self::RunInProgress { .. }
-                    | Self::Ledger { is_transient: true, .. }
-            ),
+            _ => self.origin().is_some_and(|origin| !origin.has_ended()),
+        }
+    }
+
+    /// Returns `None` unless the error is of a transient kind.
+    fn origin(&self) -> Option<&Origin> {
+        match self {
+            Self::OtherKeyRunning { origin, .. }
+            | Self::OtherWorkRunning { origin, .. }
+            | Self::RunInProgress { origin, .. }
+            | Self::Ledger { is_transient: true, origin, .. } => Some(origin),
+            _ => None,
         }
     }
 }

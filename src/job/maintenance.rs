@@ -16,6 +16,7 @@ use crate::{
         retry::{Failed, RetryOn, retry},
         transaction::commit_with_retry,
     },
+    nesting::Origin,
     section::{acquire, refusal::check_without_lock},
 };
 
@@ -43,7 +44,12 @@ impl SingletonJob {
 
     pub(super) async fn refuse_if_running<D: Driver<C>, C>(&self, conn: &mut C) -> Result<(), JobError> {
         let Some(session) = self.running_session::<D, C>(conn).await? else { return Ok(()) };
-        Err(JobError::RunInProgress { job: self.name().clone(), key: self.key.clone(), session })
+        Err(JobError::RunInProgress {
+            job: self.name().clone(),
+            key: self.key.clone(),
+            session,
+            origin: Origin::here(),
+        })
     }
 
     pub(super) async fn remove_keys<D: Driver<C>, C>(&self, conn: &mut C, age: Duration) -> Result<u64, JobError> {

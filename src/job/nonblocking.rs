@@ -14,7 +14,6 @@ use crate::{
     job,
     lock::{
         nonblocking::{
-            NamedLock,
             cancel::{AsyncAccess, disarm_poison, poison_on_drop},
             keep_alive::keep_alive_while,
             section::{self, ActiveSection},
@@ -24,6 +23,7 @@ use crate::{
         watch::Watch,
     },
     name::{LockName, names::Names},
+    nesting,
     section::{acquire::Request, outcome::Section},
 };
 
@@ -105,7 +105,7 @@ impl SingletonJob {
     /// `named-lock` program, and is not part of the public API.
     #[cfg(feature = "cli")]
     #[doc(hidden)]
-    pub fn also_lock(mut self, lock: NamedLock) -> Self {
+    pub fn also_lock(mut self, lock: crate::lock::nonblocking::NamedLock) -> Self {
         self.0.second_lock = Some(lock.into());
         self
     }
@@ -403,9 +403,13 @@ impl SingletonJob {
         async move {
             let mut preparing = poison_on_drop(&mut *conn);
             let lock = self.0.prepare_mark::<Nonblocking, C>(&mut preparing).await;
-            let lock = NamedLock::from(disarm_poison(preparing, lock)?);
-            let job = self.0.clone();
-            lock.run(conn, async move |conn| job.record_done::<Nonblocking, C>(conn).await).await
+            let lock = disarm_poison(preparing, lock)?;
+            let mut active = match section::begin(conn, lock.locks().clone(), lock.request()?).await {
+                Ok(active) => active,
+                Err(failure) => return Err(failure.with_holder().await.into_parts().1.into()),
+            };
+            let recorded = self.0.record_done::<Nonblocking, C>(active.conn()).await;
+            active.finish(recorded).await.section.into_result()
         }
     }
 
@@ -525,7 +529,7 @@ where
     for<'r> F: AsyncJobWork<&'r mut P::Outer, Result<T, E>, Future: Send> + Send,
 {
     if !job.has_ledger() {
-        return work(active.outer(), UNRECORDED).await.map(JobOutcome::Ran);
+        return nesting::poll(pin!(work(active.outer(), UNRECORDED))).await.map(JobOutcome::Ran);
     }
     let started = match start(job, active.conn(), autocommits).await {
         Ok(started) => started,
@@ -534,7 +538,7 @@ where
     let (conn, tracker) = active.conn_and_tracker();
     job.begin_work::<Nonblocking, _>(conn, tracker, &started).await?;
     let mut inner = active.inside();
-    let worked = catch_panic(async { work(inner.outer(), started.run.clone()).await }).await;
+    let worked = catch_panic(async { nesting::poll(pin!(work(inner.outer(), started.run.clone()))).await }).await;
     let Section { value, waited, held, error } = inner.finish(worked).await.section;
     let (conn, tracker) = active.conn_and_tracker();
     match value {

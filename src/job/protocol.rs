@@ -31,6 +31,7 @@ use crate::{
     error::NamedLockError,
     lock::{NamedLock, watch::Watch},
     name::{folded, names::Names},
+    nesting::Origin,
     section::{
         acquire::Request,
         log_line::TARGET,
@@ -127,7 +128,7 @@ impl SingletonJob {
         let database = ledger::database::<D, C>(conn).await;
         let database = database.map_err(|Failed { error: source, .. }| match is_abort::<D, C>(conn, &source) {
             true => NamedLockError::Database(source),
-            false => NamedLockError::Broken { name: self.name().clone(), source },
+            false => NamedLockError::Broken { name: self.name().clone(), source, origin: Origin::here() },
         })?;
         let database =
             database.ok_or_else(|| JobError::NoLedger { job: self.name().clone(), source: Error::NotFound })?;
@@ -300,9 +301,10 @@ impl SingletonJob {
     /// Creates the [`Watch`] for `run_kept_alive`, and returns it together with the time between two pings.
     pub(super) async fn create_watch<D: Driver<C>, C>(&self, conn: &mut C) -> Result<(Watch, Duration), JobError> {
         let start = Instant::now();
-        let broken = |source| NamedLockError::Broken { name: self.lock_name(), source };
+        let broken = |source| NamedLockError::Broken { name: self.lock_name(), source, origin: Origin::here() };
         let limit = longest_idle_time::<D, C>(conn).await.map_err(broken)?;
-        Ok((Watch::new(start, limit, format!("job `{}`", self.name().escaped())), MAX_PING_INTERVAL.min(limit / 3)))
+        let watch = Watch::new(start, limit, format!("job `{}`", self.name().escaped()));
+        Ok((watch.requiring_writable(!self.lock.allows_read_only), MAX_PING_INTERVAL.min(limit / 3)))
     }
 
     pub(super) fn read_error<D: Driver<C>, C>(&self, conn: &mut C, failed: Failed) -> JobError {
@@ -324,7 +326,12 @@ impl SingletonJob {
     }
 
     pub(super) fn ledger_error(&self, failed: Failed) -> JobError {
-        JobError::Ledger { job: self.name().clone(), is_transient: failed.is_transient(), source: failed.error }
+        JobError::Ledger {
+            job: self.name().clone(),
+            is_transient: failed.is_transient(),
+            source: failed.error,
+            origin: Origin::here(),
+        }
     }
 
     /// Converts the error of a statement that uses no table. Such a statement fails only if its connection does, so the

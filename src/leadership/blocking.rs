@@ -33,6 +33,7 @@ use crate::{
         blocking::{guard::NamedLockGuard, keep_alive::WatchedGuard},
     },
     name::LockName,
+    nesting,
     section::{outcome::Section, queries::describe_holder, tracker::LockTracker},
     session::{ConnectionId, SessionInfo},
 };
@@ -221,7 +222,7 @@ impl<C: AnyConnection + Send + 'static> LeaderElection<C> {
         let start = Instant::now();
         let leadership = self.campaign(timeout)?;
         let (waited, granted) = (start.elapsed(), Instant::now());
-        let value = work(&leadership);
+        let value = nesting::call(|| work(&leadership));
         let error = leadership.resign().err();
         Ok(Section { value, waited, held: granted.elapsed(), error })
     }

@@ -31,6 +31,7 @@ use crate::{
         work::AsyncWork,
     },
     name::LockName,
+    nesting,
     section::{outcome::Section, queries::describe_holder, tracker::LockTracker},
     session::{ConnectionId, SessionInfo},
 };
@@ -195,7 +196,7 @@ impl<C: AnyOwnedConnection> LeaderElection<C> {
             let start = Instant::now();
             let leadership = self.campaign(timeout).await?;
             let (waited, granted) = (start.elapsed(), Instant::now());
-            let value = work(&leadership).await;
+            let value = nesting::poll(pin!(work(&leadership))).await;
             let error = leadership.resign().await.err();
             Ok(Section { value, waited, held: granted.elapsed(), error })
         }

@@ -20,6 +20,7 @@ use crate::{
     },
     lock::NamedLock,
     name::LockName,
+    nesting::Origin,
     section::{kill::kill_own, log_line::TARGET, queries::is_writable, tracker::LockTracker},
     session::IdleLimit,
     time::Backoff,
@@ -164,7 +165,7 @@ impl Election {
         }
         let error = match is_writable::<D, C>(conn, was_checked).await {
             Ok(true) => return Ok(()),
-            Ok(false) => NamedLockError::ReadOnly { name: self.name().clone() }.into(),
+            Ok(false) => NamedLockError::ReadOnly { name: self.name().clone(), origin: Origin::here() }.into(),
             Err(error) => CampaignError::NoConnection(error.into()),
         };
         kill_own::<D, C>(conn).await;
@@ -214,7 +215,7 @@ impl Election {
     }
 
     fn broken_error(&self, source: Error) -> CampaignError {
-        NamedLockError::Broken { name: self.name().clone(), source }.into()
+        NamedLockError::Broken { name: self.name().clone(), source, origin: Origin::here() }.into()
     }
 }
 

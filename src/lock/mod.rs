@@ -271,7 +271,8 @@ impl NamedLock {
     }
 
     /// Allows a section to lock on a read-only server, such as a replica. Without this option, the section fails there
-    /// with [`NamedLockError::ReadOnly`].
+    /// with [`NamedLockError::ReadOnly`], and its pings and `still_holds` report a loss if the server becomes
+    /// read-only later.
     ///
     /// Each server has its own named locks, so a lock on a replica excludes only the sessions of that replica. Use this
     /// option only if all users of the lock connect to the same server, whichever server is the primary.

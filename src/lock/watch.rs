@@ -12,19 +12,20 @@ use std::{
     time::{Duration, Instant},
 };
 
-use diesel::result::QueryResult;
+use diesel::result::{Error, QueryResult};
 use log::warn;
 use scopeguard::ScopeGuard;
 
 use crate::{
-    driver::Driver,
+    driver::{Driver, retry::query_with_retry, state::with_state},
     error::guard::KeepAliveError,
     name::names::Names,
     section::{
         log_line::TARGET,
-        queries::{longest_idle_time, ping},
+        queries::{DEMOTED, longest_idle_time},
     },
     session::ConnectionId,
+    statement::session::ReadTimeouts,
 };
 
 /// The minimum pause between the response to a ping and the next ping.
@@ -49,6 +50,8 @@ pub struct Watch {
     loss_signal: Condvar,
     /// The name under which the watched lock or job appears in log messages.
     name: String,
+    /// Whether a [`ping`](Self::ping) fails on a read-only server.
+    needs_writable: bool,
 }
 
 impl Watch {
@@ -71,14 +74,21 @@ impl Watch {
             on_loss: Mutex::default(),
             loss_signal: Condvar::new(),
             name,
+            needs_writable: false,
         }
     }
 
-    /// Returns whether the lock counts as lost. That happens in two cases:
+    pub(crate) fn requiring_writable(self, needs_writable: bool) -> Self {
+        Self { needs_writable, ..self }
+    }
+
+    /// Returns whether the lock counts as lost. That happens in these cases:
     ///
     /// * A ping and all of its retries have failed. This normally means that the session has ended, which frees its
     ///   locks. A single ping is enough if it finds that Galera has [aborted Diesel's open
     ///   transaction](crate::docs::servers_and_proxies#aborted-transactions).
+    /// * A ping has found the server read-only, as it is after a switchover, and the lock does not have
+    ///   [`allow_read_only`](crate::NamedLock::allow_read_only).
     /// * The last successful ping was so long ago that the server may have closed the session, as in a network
     ///   partition. That time is the session's [idle limit](crate::docs::guards#the-idle-limit), or `wait_timeout` if
     ///   it has no idle limit.
@@ -137,14 +147,12 @@ impl Watch {
         self.max_silence.get().is_some()
     }
 
-    /// Checks, in one round trip, that the session still responds. If the watch does not know its limit yet, the query
-    /// reads the session's `wait_timeout`.
+    /// Checks, in one round trip, that the session still responds, and that its server has not been demoted. If the
+    /// watch does not know its limit yet, it learns the session's `wait_timeout` from the same query.
     pub(crate) async fn ping<D: Driver<C>, C>(&self, conn: &mut C) -> QueryResult<()> {
-        if self.knows_limit() {
-            return ping::<D, C>(conn).await;
-        }
-        let _ = self.max_silence.set(longest_idle_time::<D, C>(conn).await?);
-        Ok(())
+        let (timeouts, state) = query_with_retry::<D, C, _>(conn, &with_state::<D, C, _>(&ReadTimeouts)).await?;
+        let _ = self.max_silence.set(Duration::from_secs(timeouts.wait));
+        if self.needs_writable && state.is_read_only { Err(Error::QueryBuilderError(DEMOTED.into())) } else { Ok(()) }
     }
 
     /// Returns how long to pause after a successful ping.

@@ -166,6 +166,7 @@ use crate::{
     error::NamedLockError,
     lock::NamedLock,
     name::{LockName, MIGRATIONS_PREFIX as LOCK_PREFIX},
+    nesting::Origin,
     statement::backend::NamedLockBackend,
 };
 
@@ -410,9 +411,12 @@ pub fn database_lock<C: AnyConnection>(conn: &mut C) -> Result<NamedLock, Migrat
         }
         // This connection is marked as broken. Say so, because the driver's error alone would suggest a server outage.
         Err(failed) if status::depth(conn).is_err() => {
-            return Err(
-                NamedLockError::Broken { name: LockName::from_static(LOCK_PREFIX), source: failed.error }.into()
-            );
+            return Err(NamedLockError::Broken {
+                name: LockName::from_static(LOCK_PREFIX),
+                source: failed.error,
+                origin: Origin::here(),
+            }
+            .into());
         }
         Err(failed) => return Err(MigrationError::unplanned(failed.error)),
     };

@@ -14,6 +14,7 @@ use crate::{
     error::NamedLockError,
     lock::NamedLock,
     name::LockName,
+    nesting::Origin,
     section::{acquire::Request, outcome::Section},
     session::SessionInfo,
     time::Deadline,
@@ -60,7 +61,13 @@ impl WaitTimes {
         deadline: Deadline,
         source: Box<dyn Error + Send + Sync>,
     ) -> NamedLockError {
-        NamedLockError::NoConnection { name: name.clone(), waited: deadline.elapsed(), in_queue: self.in_queue, source }
+        NamedLockError::NoConnection {
+            name: name.clone(),
+            waited: deadline.elapsed(),
+            in_queue: self.in_queue,
+            source,
+            origin: Origin::here(),
+        }
     }
 
     /// Stores these wait times in `error` if it is a `Timeout`. Returns any other error unchanged.
@@ -93,6 +100,7 @@ pub(crate) fn timed_out_in_queue(name: &LockName, deadline: Deadline, holder: Op
         in_queue: waited,
         in_checkout: Duration::ZERO,
         holder: holder.map(|session| Box::new(SessionInfo::new(session.into()))),
+        origin: Origin::here(),
     }
 }
 

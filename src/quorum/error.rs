@@ -6,6 +6,7 @@ use crate::{
     error::{NamedLockError, recover},
     escape::Escaped,
     name::{LockName, text::excerpt},
+    nesting::Origin,
     session::{ConnectionId, SessionInfo},
 };
 
@@ -50,6 +51,8 @@ pub enum QuorumError {
         /// The state of each node right after the timeout. The list is empty if the time ran out while the section was
         /// still queued behind other threads of this process.
         nodes: Vec<NodeReport>,
+        #[doc(hidden)]
+        origin: Origin,
     },
 
     /// Too few nodes were usable before the deadline. The closure has not run, and no lock is held.
@@ -71,6 +74,8 @@ pub enum QuorumError {
         waited: Duration,
         /// The last known state of each node.
         nodes: Vec<NodeReport>,
+        #[doc(hidden)]
+        origin: Origin,
     },
 
     /// No node could be the [home](crate::docs::quorum#the-home), because the nodes that granted the lock were
@@ -90,6 +95,8 @@ pub enum QuorumError {
         waited: Duration,
         /// The last known state of each node.
         nodes: Vec<NodeReport>,
+        #[doc(hidden)]
+        origin: Origin,
     },
 
     /// The closure has run, but afterwards too few nodes confirmed that they had held the lock the whole time. Another
@@ -150,11 +157,15 @@ impl QuorumError {
         matches!(self, Self::Timeout { .. })
     }
 
-    /// Returns whether the closure has run. Check this before you retry.
+    /// Returns whether the closure has run. Check this before you retry. It is also true for a transient error of a
+    /// nested section, once the closure around it has ended.
     #[must_use]
     pub fn work_ran(&self) -> bool {
         match self {
             Self::Lost { .. } | Self::TransactionLost { .. } => true,
+            Self::Timeout { origin, .. } | Self::NoMajority { origin, .. } | Self::NoHome { origin, .. } => {
+                origin.has_ended()
+            }
             Self::Lock(error) => error.work_ran(),
             _ => false,
         }
@@ -164,7 +175,7 @@ impl QuorumError {
     #[must_use]
     pub fn is_transient(&self) -> bool {
         match self {
-            Self::Timeout { .. } | Self::NoMajority { .. } | Self::NoHome { .. } => true,
+            Self::Timeout { .. } | Self::NoMajority { .. } | Self::NoHome { .. } => !self.work_ran(),
             Self::Lock(error) => error.is_transient(),
             _ => false,
         }
@@ -316,9 +327,16 @@ mod tests {
         let (name, waited) = (|| LockName::new("a\nb").unwrap(), Duration::ZERO);
         for error in [
             InvalidQuorum::UnsupportedLock(name()).into(),
-            QuorumError::Timeout { name: name(), waited, nodes: Vec::new() },
-            QuorumError::NoMajority { name: name(), needed: 2, required: None, waited, nodes: Vec::new() },
-            QuorumError::NoHome { name: name(), waited, nodes: Vec::new() },
+            QuorumError::Timeout { name: name(), waited, nodes: Vec::new(), origin: Origin::here() },
+            QuorumError::NoMajority {
+                name: name(),
+                needed: 2,
+                required: None,
+                waited,
+                nodes: Vec::new(),
+                origin: Origin::here(),
+            },
+            QuorumError::NoHome { name: name(), waited, nodes: Vec::new(), origin: Origin::here() },
             QuorumError::Lost { name: name(), required: None, nodes: Vec::new() },
             QuorumError::TransactionLost { name: name(), node: String::new() },
         ] {

@@ -13,7 +13,7 @@ use super::{
     member_tracker::MemberTracker,
     message::NodeGuard,
 };
-use crate::{driver::connection::AnyConnection, name::LockName, section::log_line::TARGET};
+use crate::{driver::connection::AnyConnection, name::LockName, nesting, section::log_line::TARGET};
 
 /// A guard that holds a lock on a majority of the nodes of a [`Quorum`](super::Quorum).
 ///
@@ -137,7 +137,7 @@ where
         E: From<QuorumError>,
     {
         let work = |_: &str, guard: &mut NodeGuard<M>| {
-            let result = work(guard);
+            let result = nesting::call(|| work(guard));
             guard.active_mut().note_result(&result);
             result
         };

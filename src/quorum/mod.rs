@@ -156,6 +156,7 @@ use crate::{
     error::NamedLockError,
     lock::NamedLock,
     name::LockName,
+    nesting::Origin,
     queue::line::{self, NoTurn, Queue},
     session::IdleLimit,
     time::{Backoff, Deadline},
@@ -319,7 +320,14 @@ impl<M: ManageConnection> QuorumInner<M> {
 
     fn no_majority(&self, name: &LockName, deadline: Deadline, nodes: Vec<NodeReport>) -> QuorumError {
         let (needed, required) = (self.rules.majority, self.required_name());
-        QuorumError::NoMajority { name: name.clone(), needed, required, waited: deadline.elapsed(), nodes }
+        QuorumError::NoMajority {
+            name: name.clone(),
+            needed,
+            required,
+            waited: deadline.elapsed(),
+            nodes,
+            origin: Origin::here(),
+        }
     }
 }
 
@@ -462,7 +470,7 @@ where
         turn.map(|(turn, _)| turn).map_err(|no_turn| match no_turn {
             NoTurn::OwnTurn => NamedLockError::AlreadyHeld { name: name.clone(), connection_id: None }.into(),
             NoTurn::Deadlock if deadline.waits() => {
-                NamedLockError::Deadlock { name: name.clone(), source: None }.into()
+                NamedLockError::Deadlock { name: name.clone(), source: None, origin: Origin::here() }.into()
             }
             // A caller that does not wait can't deadlock, so report the lock as busy instead.
             NoTurn::Deadlock | NoTurn::TimedOut => NotEntered::TimedOut { attempt: None, deadline },
@@ -508,7 +516,7 @@ where
             Self::TimedOut { attempt, deadline } => {
                 let waited = deadline.elapsed();
                 let nodes = attempt.map_or_else(Vec::new, |mut attempt| attempt.describe());
-                QuorumError::Timeout { name: lock.names()[0].clone(), waited, nodes }
+                QuorumError::Timeout { name: lock.names()[0].clone(), waited, nodes, origin: Origin::here() }
             }
             Self::Error(error) => error,
         }

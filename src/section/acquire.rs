@@ -24,6 +24,7 @@ use crate::{
         LockName,
         slots::{Slots, Wanted},
     },
+    nesting::Origin,
     session::{ConnectionId, IdleLimit},
     statement::{
         acquire::Response,
@@ -80,7 +81,7 @@ pub(crate) fn check<D: Driver<C>, C>(conn: &mut C, name: &LockName) -> Result<()
     match D::depth(conn) {
         Ok(0) => Ok(()),
         Ok(depth) => Err(NamedLockError::OpenTransaction { name: name.clone(), depth }),
-        Err(source) => Err(NamedLockError::Broken { name: name.clone(), source }),
+        Err(source) => Err(NamedLockError::Broken { name: name.clone(), source, origin: Origin::here() }),
     }
 }
 
@@ -112,7 +113,7 @@ impl LockTracker {
             failed => failed,
         };
         let Err(error) = acquired else {
-            self.add_aliases::<D, C>(conn, request);
+            self.register::<D, C>(conn, request);
             return Ok(());
         };
         // The closure has not run, so the release must not look for a transaction.
@@ -218,10 +219,15 @@ impl LockTracker {
         let name = self.names.first().clone();
         // Don't discard a session that still responds, because it may hold the lock of an outer section.
         if !OutOfSync::is(&source) && retry!(D, conn, DeferAbort(&mut self.abort), ping::<D, C>(conn).await).is_ok() {
-            return Err(NamedLockError::Interrupted { name, waited: deadline.elapsed(), source: Some(source) });
+            return Err(NamedLockError::Interrupted {
+                name,
+                waited: deadline.elapsed(),
+                source: Some(source),
+                origin: Origin::here(),
+            });
         }
         D::mark_broken(conn);
-        Err(NamedLockError::Broken { name, source })
+        Err(NamedLockError::Broken { name, source, origin: Origin::here() })
     }
 
     /// Raises the section's idle limit to `limit`, but never beyond the session's original timeouts. Sends nothing if
@@ -260,7 +266,7 @@ impl LockTracker {
             Err(source) => {
                 // No lock was requested yet, but the query failed despite retries, so the connection can't be trusted.
                 self.kill::<D, C>(conn).await;
-                Err(NamedLockError::Broken { name: self.name(index).clone(), source })
+                Err(NamedLockError::Broken { name: self.name(index).clone(), source, origin: Origin::here() })
             }
         }
     }
@@ -298,7 +304,12 @@ impl LockTracker {
                 }
                 checked
             }
-            Response::Unclear => Err(NamedLockError::Interrupted { name, waited: deadline.elapsed(), source: None }),
+            Response::Unclear => Err(NamedLockError::Interrupted {
+                name,
+                waited: deadline.elapsed(),
+                source: None,
+                origin: Origin::here(),
+            }),
             Response::GrantedUnderPseudoId => Err(self.refuse_pseudo_id::<D, C>(conn, name, deadline).await),
             Response::HeldBefore(session) => {
                 self.in_doubt = false;
@@ -326,7 +337,7 @@ impl LockTracker {
                 self.session
             );
             let source = Error::QueryBuilderError(text.into());
-            return Err(NamedLockError::Broken { name: self.name(index).clone(), source });
+            return Err(NamedLockError::Broken { name: self.name(index).clone(), source, origin: Origin::here() });
         }
         self.session = session;
         Ok(())
@@ -344,7 +355,12 @@ impl LockTracker {
         let ownership = match who_holds::<D, C>(conn, &name).await {
             Ok(ownership) => ownership,
             Err(source) => {
-                return NamedLockError::Interrupted { name, waited: deadline.elapsed(), source: Some(source) };
+                return NamedLockError::Interrupted {
+                    name,
+                    waited: deadline.elapsed(),
+                    source: Some(source),
+                    origin: Origin::here(),
+                };
             }
         };
         let seen_as = ownership.holder.unwrap_or(ownership.own_session);
@@ -358,7 +374,7 @@ impl LockTracker {
             Ok(release::Response::NotHeld | release::Response::OtherSession) => None,
             Err(source) => Some(source),
         };
-        NamedLockError::Interrupted { name, waited: deadline.elapsed(), source }
+        NamedLockError::Interrupted { name, waited: deadline.elapsed(), source, origin: Origin::here() }
     }
 
     async fn is_holder<D: Driver<C>, C>(&self, conn: &mut C, name: &LockName) -> bool {
@@ -395,17 +411,21 @@ impl LockTracker {
 /// error.
 fn into_broken(error: NamedLockError) -> NamedLockError {
     match error {
-        NamedLockError::Deadlock { name, source } | NamedLockError::Interrupted { name, source, .. } => {
-            NamedLockError::Broken { name, source: source.unwrap_or(Error::BrokenTransactionManager) }
+        NamedLockError::Deadlock { name, source, .. } | NamedLockError::Interrupted { name, source, .. } => {
+            NamedLockError::Broken {
+                name,
+                source: source.unwrap_or(Error::BrokenTransactionManager),
+                origin: Origin::here(),
+            }
         }
         NamedLockError::Timeout { name, .. } => {
-            NamedLockError::Broken { name, source: Error::BrokenTransactionManager }
+            NamedLockError::Broken { name, source: Error::BrokenTransactionManager, origin: Origin::here() }
         }
-        NamedLockError::Refused { name, source } => NamedLockError::Broken { name, source },
+        NamedLockError::Refused { name, source } => NamedLockError::Broken { name, source, origin: Origin::here() },
         NamedLockError::AlreadyHeld { name, .. }
         | NamedLockError::PseudoThreadId { name, .. }
         | NamedLockError::OpenTransaction { name, depth: 0 } => {
-            NamedLockError::Broken { name, source: Error::BrokenTransactionManager }
+            NamedLockError::Broken { name, source: Error::BrokenTransactionManager, origin: Origin::here() }
         }
         other => other,
     }

@@ -2,9 +2,9 @@
 
 use diesel::result::QueryResult;
 
-use super::queries::{is_in_transaction, roll_back_raw_sql};
+use super::queries::roll_back_raw_sql;
 use crate::{
-    driver::{Driver, retry::query_with_retry},
+    driver::{Driver, open_transaction, retry::query_with_retry},
     session::ConnectionId,
     statement::session::{Autocommit, Leftovers, ReleaseAllLocks},
 };
@@ -31,7 +31,7 @@ pub(crate) struct Cleaned {
 pub(crate) async fn clean_session<D: Driver<C>, C>(conn: &mut C, keeps_open: bool) -> QueryResult<Cleaned> {
     let Leftovers { session, locks, in_transaction, autocommit } =
         query_with_retry::<D, C, _>(conn, &ReleaseAllLocks).await?;
-    let transaction = !keeps_open && is_in_transaction::<D, C>(conn, in_transaction).await?;
+    let transaction = !keeps_open && open_transaction::ask::<D, C>(conn, in_transaction).await?;
     if transaction {
         roll_back_raw_sql::<D, C>(conn).await?;
     }

@@ -29,8 +29,8 @@
 //!
 //! `acquire` and `release` contain the main path. They use `waiting` to wait for one lock, `several` for batches of
 //! locks, `slots` for permits and shared locks, and `reentry` and `abort` for a re-entrant section inside a
-//! transaction. `refusal` checks the session's state, with the help of `raw_transaction` and `transport`.
-//! `shared_transaction` begins and ends the transaction of a job, and `aliases` serves `still_holds`.
+//! transaction. `refusal` checks the session's state, with the help of `raw_transaction` and `transport`, and
+//! `replacement` has a pool replace a connection that was refused. `shared_transaction` begins and ends the transaction of a job, and `registry` serves `still_holds` and `keep_alive_while`.
 //!
 //! The helpers in `queries`, `kill`, `idle_limit`, `ignored_errors` and `clean` need no tracker, and other modules use
 //! them as well.
@@ -38,7 +38,6 @@
 mod abort;
 pub(crate) mod acquire;
 pub(crate) mod after_panic;
-pub(crate) mod aliases;
 pub(crate) mod clean;
 pub(crate) mod idle_limit;
 pub(crate) mod ignored_errors;
@@ -49,7 +48,9 @@ pub(crate) mod queries;
 pub(crate) mod raw_transaction;
 mod reentry;
 pub(crate) mod refusal;
+pub(crate) mod registry;
 mod release;
+pub(crate) mod replacement;
 mod several;
 #[cfg(feature = "job")]
 pub(crate) mod shared_transaction;

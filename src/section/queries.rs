@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use diesel::result::{Error, QueryResult};
+use log::warn;
 
-use super::kill::kill_own;
+use super::{kill::kill_own, log_line::TARGET};
 #[cfg(feature = "blocking")]
 use crate::statement::holder::{HeldOn, ServerIncarnation};
 use crate::{
@@ -12,16 +13,19 @@ use crate::{
         Driver,
         abort::is_abort,
         out_of_sync::OutOfSync,
-        retry::{Failed, RetryOn, batch_with_retry, query_with_retry, retry},
+        retry::{batch_with_retry, query_with_retry},
+        state::with_state,
     },
     name::LockName,
     session::{ConnectionId, SessionInfo},
     statement::{
         holder::{DescribeSession, LockOwnership, Process, ProcessList, WhoAmI, WhoHolds},
-        session::{FailInTransaction, IN_TRANSACTION, IsReadOnly, NOT_RECORDED, Ping, ROLLBACK, ReadTimeouts},
+        session::{IsReadOnly, Ping, ROLLBACK, ReadTimeouts},
         slots::CountHeld,
     },
 };
+
+pub(crate) const DEMOTED: &str = "the server has become read-only, so another server may grant the lock";
 
 /// Sends `ROLLBACK` directly, without Diesel's transaction manager. Makes up to 20 attempts.
 ///
@@ -41,21 +45,6 @@ pub(crate) async fn roll_back_after_failed_commit<D: Driver<C>, C>(conn: &mut C)
     let seems_ended = matches!(D::depth(conn), Ok(0)) && !D::is_in_test_transaction(conn);
     if seems_ended && roll_back_raw_sql::<D, C>(conn).await.is_err() {
         kill_own::<D, C>(conn).await;
-    }
-}
-
-/// Returns whether the session is inside a transaction, including one that raw SQL began.
-///
-/// `reported` is the value of `@@in_transaction` from an earlier query. MySQL has no such variable, so `reported` is
-/// `None` there. This function then sends a test statement, which fails if a transaction is open.
-pub(super) async fn is_in_transaction<D: Driver<C>, C>(conn: &mut C, reported: Option<bool>) -> QueryResult<bool> {
-    if let Some(is_inside) = reported {
-        return Ok(is_inside);
-    }
-    match retry!(D, conn, RetryOn::UnknownError, D::execute(conn, FailInTransaction).await) {
-        Ok(()) => Ok(false),
-        Err(Failed { number: Some(IN_TRANSACTION | NOT_RECORDED), .. }) => Ok(true),
-        Err(failed) => Err(failed.error),
     }
 }
 
@@ -79,12 +68,33 @@ pub(crate) async fn holds_lock<D: Driver<C>, C>(conn: &mut C, name: &LockName) -
     Ok(ownership.is_own_session() || !ownership.is_free() && Some(who_am_i::<D, C>(conn).await?) == ownership.holder)
 }
 
-/// Returns whether this session holds every one of the locks, whatever its `pseudo_thread_id`.
-pub(super) async fn holds_all<D: Driver<C>, C>(conn: &mut C, names: &[LockName]) -> QueryResult<bool> {
-    if names.len() > 1 && query_with_retry::<D, C, _>(conn, &CountHeld { names }).await?.0 == names.len() {
-        return Ok(true);
+/// Returns whether this session holds every one of the locks, whatever its `pseudo_thread_id`. With `needs_writable`,
+/// the locks count as lost on a read-only server, because the new primary grants them to other sessions.
+pub(super) async fn holds_all<D: Driver<C>, C>(
+    conn: &mut C,
+    names: &[LockName],
+    needs_writable: bool,
+) -> QueryResult<bool> {
+    let (is_certain, state) = match names {
+        [name] => {
+            let (ownership, state) =
+                query_with_retry::<D, C, _>(conn, &with_state::<D, C, _>(&WhoHolds { name })).await?;
+            if ownership.is_free() {
+                return Ok(false);
+            }
+            (ownership.is_own_session(), state)
+        }
+        _ => {
+            let ((held, ..), state) =
+                query_with_retry::<D, C, _>(conn, &with_state::<D, C, _>(&CountHeld { names })).await?;
+            (held == names.len(), state)
+        }
+    };
+    if needs_writable && state.is_read_only {
+        warn!(target: TARGET, "named lock `{}` counts as lost, because {DEMOTED}", names[0].escaped());
+        return Ok(false);
     }
-    for name in names {
+    for name in names.iter().filter(|_| !is_certain) {
         if !holds_lock::<D, C>(conn, name).await? {
             return Ok(false);
         }

@@ -1,53 +1,66 @@
-//! Lets `still_holds` accept the name that the application gave to permits, a shared lock or a job, although the locks
-//! on the server have other names.
+//! Records the running sections in the connection's history, for the methods that get only the connection.
 //!
-//! The connection's history lists these *aliases* while their sections run. An alias only selects the locks about which
-//! the server is queried, so an entry that outlives its section does no harm.
+//! `still_holds` accepts the name that the application gave to permits, a shared lock or a job, although the locks on
+//! the server have other names. Such an *alias* only selects the locks about which the server is queried, so an entry
+//! that outlives its section does no harm. `still_holds` and `keep_alive_while` also need to know whether the sections
+//! allow a read-only server.
 
 use std::mem;
 
 use diesel::result::QueryResult;
 
-use super::{
-    acquire::Request,
-    queries::{holds_all, holds_lock},
-    tracker::LockTracker,
-};
+use super::{acquire::Request, queries::holds_all, tracker::LockTracker};
 use crate::{driver::Driver, name::LockName};
 
+#[derive(Debug, Default)]
+pub(super) struct Registered {
+    aliases: u8,
+    is_on_primary: bool,
+}
+
 impl LockTracker {
-    /// Records the aliases of the locks that the section has acquired for `request`.
-    pub(super) fn add_aliases<D: Driver<C>, C>(&mut self, conn: &mut C, request: &Request) {
-        if request.name == *self.names.first() {
-            return;
-        }
-        let aliases = [Some(&request.name), request.slots.as_ref().map(|slots| &slots.name)];
-        for alias in aliases.into_iter().flatten() {
-            D::with_history(conn, |history| history.aliases.push((alias.clone(), self.names.clone())));
-            self.alias_count += 1;
-        }
+    /// Records the section, which has acquired its locks for `request`.
+    pub(super) fn register<D: Driver<C>, C>(&mut self, conn: &mut C, request: &Request) {
+        self.needs_writable = !request.allows_read_only;
+        D::with_history(conn, |history| {
+            self.registered.is_on_primary = self.needs_writable;
+            history.sections_on_primary += u32::from(self.needs_writable);
+            let aliases = [Some(&request.name), request.slots.as_ref().map(|slots| &slots.name)];
+            for alias in aliases.into_iter().flatten().filter(|_| request.name != *self.names.first()) {
+                history.aliases.push((alias.clone(), self.names.clone()));
+                self.registered.aliases += 1;
+            }
+        });
     }
 
-    /// Removes this section's aliases. An outer section may have recorded the same ones, which must stay.
-    pub(super) fn remove_aliases<D: Driver<C>, C>(&mut self, conn: &mut C) {
-        for _ in 0..mem::take(&mut self.alias_count) {
-            D::with_history(conn, |history| {
+    /// Removes this section's record. An outer section may have recorded the same aliases, which must stay.
+    pub(super) fn unregister<D: Driver<C>, C>(&mut self, conn: &mut C) {
+        let Registered { aliases, is_on_primary } = mem::take(&mut self.registered);
+        D::with_history(conn, |history| {
+            history.sections_on_primary = history.sections_on_primary.saturating_sub(is_on_primary.into());
+            for _ in 0..aliases {
                 let own = history.aliases.iter().rposition(|(_, names)| *names == self.names);
-                own.map(|index| history.aliases.remove(index))
-            });
-        }
+                own.map(|index| history.aliases.remove(index));
+            }
+        });
     }
+}
+
+/// Returns whether a section is known to be running that does not allow a read-only server.
+pub(crate) fn needs_writable<D: Driver<C>, C>(conn: &mut C) -> bool {
+    D::with_history(conn, |history| history.sections_on_primary > 0) == Some(true)
 }
 
 /// Returns whether this session holds the lock `name`, or all the locks for which `name` is an alias.
 pub(crate) async fn holds_lock_or_alias<D: Driver<C>, C>(conn: &mut C, name: &LockName) -> QueryResult<bool> {
+    let needs_writable = needs_writable::<D, C>(conn);
     let aliased = D::with_history(conn, |history| {
         Vec::from_iter(history.aliases.iter().filter(|(alias, _)| alias == name).map(|(_, names)| names.clone()))
     });
     for names in aliased.unwrap_or_default() {
-        if holds_all::<D, C>(conn, names.as_slice()).await? {
+        if holds_all::<D, C>(conn, names.as_slice(), needs_writable).await? {
             return Ok(true);
         }
     }
-    holds_lock::<D, C>(conn, name).await
+    holds_all::<D, C>(conn, std::slice::from_ref(name), needs_writable).await
 }

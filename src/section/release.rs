@@ -11,13 +11,14 @@ use super::{
     idle_limit::restore_deferring_abort,
     kill::{kill_holder, kill_own},
     log_line::TARGET,
-    queries::{is_in_transaction, roll_back_raw_sql, who_am_i, who_holds},
+    queries::{roll_back_raw_sql, who_am_i, who_holds},
     tracker::LockTracker,
 };
 use crate::{
     driver::{
         Driver,
         abort::{self, Sent},
+        open_transaction,
         out_of_sync::OutOfSync,
         retry::{DeferAbort, query_with_retry, retry},
     },
@@ -41,7 +42,7 @@ impl LockTracker {
     /// Returns an error if a lock was lost or a transaction was left open. Even then, either nothing is held afterwards
     /// or the session was killed.
     pub(crate) async fn release<D: Driver<C>, C>(&mut self, conn: &mut C) -> Result<(), NamedLockError> {
-        self.remove_aliases::<D, C>(conn);
+        self.unregister::<D, C>(conn);
         // A job's transaction is still open here only if the application's hook has panicked.
         #[cfg(feature = "job")]
         if self.transaction.take().is_some() {
@@ -194,7 +195,7 @@ impl LockTracker {
 
     async fn is_in_transaction<D: Driver<C>, C>(&self, conn: &mut C) -> QueryResult<bool> {
         let reported = who_holds::<D, C>(conn, self.names.first()).await?.in_transaction;
-        is_in_transaction::<D, C>(conn, reported).await
+        open_transaction::ask::<D, C>(conn, reported).await
     }
 
     pub(super) async fn release_one<D: Driver<C>, C>(

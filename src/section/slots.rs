@@ -29,6 +29,7 @@ use crate::{
     },
     error::NamedLockError,
     name::{LockName, names::Names, slots::Slots},
+    nesting::Origin,
     session::ConnectionId,
     statement::{
         acquire,
@@ -235,7 +236,7 @@ impl LockTracker {
             Err(source) => {
                 // No lock is in doubt, but the query failed despite retries, so the connection can't be trusted.
                 self.kill::<D, C>(conn).await;
-                Err(NamedLockError::Broken { name: slots.turnstile().clone(), source })
+                Err(NamedLockError::Broken { name: slots.turnstile().clone(), source, origin: Origin::here() })
             }
         }
     }
@@ -270,7 +271,7 @@ impl LockTracker {
             Ok((_, session)) => Err(already_held(slots, session)),
             Err(source) => {
                 self.kill::<D, C>(conn).await;
-                Err(NamedLockError::Broken { name: self.name(self.held).clone(), source })
+                Err(NamedLockError::Broken { name: self.name(self.held).clone(), source, origin: Origin::here() })
             }
         }
     }
@@ -328,7 +329,7 @@ fn already_held(slots: &Slots, session: ConnectionId) -> NamedLockError {
 }
 
 fn interrupted(name: &LockName, deadline: Deadline) -> NamedLockError {
-    NamedLockError::Interrupted { name: name.clone(), waited: deadline.elapsed(), source: None }
+    NamedLockError::Interrupted { name: name.clone(), waited: deadline.elapsed(), source: None, origin: Origin::here() }
 }
 
 fn warn_of_extra_slot(slots: &Slots, session: ConnectionId) {

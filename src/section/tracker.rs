@@ -4,16 +4,11 @@ use std::{panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
 use diesel::result::{Error, QueryResult};
 
-use super::{
-    kill::kill_own,
-    queries::{holds_all, is_writable},
-    raw_transaction,
-    refusal::with_state,
-};
+use super::{kill::kill_own, queries::holds_all, registry::Registered};
 #[cfg(feature = "blocking")]
 use crate::statement::holder::{HeldOn, ServerIncarnation};
 use crate::{
-    driver::{Driver, retry::query_with_retry},
+    driver::{Driver, open_transaction, retry::query_with_retry, state::with_state},
     error::NamedLockError,
     name::{LockName, names::Names, slots::Slots},
     session::ConnectionId,
@@ -46,8 +41,8 @@ pub(crate) struct LockTracker {
     pub(super) slots: Option<Arc<Slots>>,
     /// The indexes in `names` of the locks that an outer section holds. This section must not release those locks.
     pub(super) borrowed: Vec<usize>,
-    /// How many [aliases](super::aliases) the section has recorded.
-    pub(super) alias_count: u8,
+    /// What the section has [recorded](super::registry) in the connection's history.
+    pub(super) registered: Registered,
     /// How many transactions and savepoints were open when the section began. They belong to an outer section.
     pub(super) outer_depth: u32,
     /// The timeouts of the session before an idle limit shortened them.
@@ -74,8 +69,8 @@ pub(crate) struct LockTracker {
     /// The methods in `abort` report it. Diesel's error is not `UnwindSafe`, and without the wrapper, the public
     /// guards would not be either.
     pub(super) abort: AssertUnwindSafe<Option<Error>>,
-    /// Whether the locks count as lost if the server is read-only. Only a leader's tracker sets this.
-    needs_writable: bool,
+    /// Whether the locks count as lost if the server is read-only.
+    pub(super) needs_writable: bool,
 }
 
 impl LockTracker {
@@ -88,7 +83,7 @@ impl LockTracker {
             was_not_held: false,
             slots: None,
             borrowed: Vec::new(),
-            alias_count: 0,
+            registered: Registered::default(),
             outer_depth: 0,
             timeouts: None,
             idle_limit: None,
@@ -133,7 +128,7 @@ impl LockTracker {
         &self.names.as_slice()[index]
     }
 
-    /// Makes [`still_holds`](Self::still_holds) fail if the server is read-only.
+    /// Makes [`still_holds`](Self::still_holds) report a loss on a read-only server, although the acquire allowed one.
     pub(crate) fn watch_for_demotion(&mut self) {
         self.needs_writable = true;
     }
@@ -198,20 +193,17 @@ impl LockTracker {
         }
         let Some(start) = self.checked_start else { return true };
         let is_clean = (state.autocommit, state.chains_commits) == (start.autocommit, false)
-            && raw_transaction::is_open::<D, C>(conn, state).await == Ok(false);
+            && open_transaction::is_open::<D, C>(conn, state).await == Ok(false);
         if is_clean {
             // With group confirmation, the next hand-offs rely on the hook, also on MariaDB.
-            raw_transaction::watch_from_now::<D, C>(conn, state);
+            open_transaction::remember::<D, C>(conn, state, false);
         }
         is_clean
     }
 
     /// Returns whether this session holds every lock, whatever its `pseudo_thread_id`.
     pub(crate) async fn still_holds<D: Driver<C>, C>(&self, conn: &mut C) -> QueryResult<bool> {
-        if self.needs_writable && !is_writable::<D, C>(conn, true).await? {
-            return Err(Error::QueryBuilderError("the server is read-only".into()));
-        }
-        holds_all::<D, C>(conn, self.names.as_slice()).await
+        holds_all::<D, C>(conn, self.names.as_slice(), self.needs_writable).await
     }
 
     /// Kills the session to free its locks, and marks the connection as broken so that a pool closes it. This is the

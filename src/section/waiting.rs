@@ -11,6 +11,7 @@ use crate::{
     },
     error::NamedLockError,
     name::LockName,
+    nesting::Origin,
     statement::{
         acquire::{GetLock, GetLockOnMysql, GetLockOrTryOnce, Response, Wait},
         session::NOT_RECORDED,
@@ -141,10 +142,17 @@ pub(super) fn classify_failure(
 ) -> NamedLockError {
     let name = name.clone();
     match number {
-        _ if OutOfSync::is(&source) => NamedLockError::Broken { name, source },
-        Some(DEADLOCK | MYSQL_NAMED_LOCK_DEADLOCK) => NamedLockError::Deadlock { name, source: Some(source) },
+        _ if OutOfSync::is(&source) => NamedLockError::Broken { name, source, origin: Origin::here() },
+        Some(DEADLOCK | MYSQL_NAMED_LOCK_DEADLOCK) => {
+            NamedLockError::Deadlock { name, source: Some(source), origin: Origin::here() }
+        }
         Some(QUERY_INTERRUPTED | MARIADB_TIME_LIMIT | MYSQL_TIME_LIMIT | NOT_RECORDED) | None => {
-            NamedLockError::Interrupted { name, waited: deadline.elapsed(), source: Some(source) }
+            NamedLockError::Interrupted {
+                name,
+                waited: deadline.elapsed(),
+                source: Some(source),
+                origin: Origin::here(),
+            }
         }
         Some(_) => NamedLockError::Refused { name, source },
     }
@@ -157,5 +165,6 @@ pub(super) fn timed_out(name: LockName, deadline: Deadline) -> NamedLockError {
         in_queue: Duration::ZERO,
         in_checkout: Duration::ZERO,
         holder: None,
+        origin: Origin::here(),
     }
 }

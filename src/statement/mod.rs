@@ -18,6 +18,7 @@
 pub(crate) mod acquire;
 pub(crate) mod backend;
 mod bytes;
+pub(crate) mod classify;
 pub(crate) mod holder;
 #[cfg(feature = "async")]
 pub(crate) mod nonce;
@@ -28,7 +29,6 @@ pub(crate) mod several;
 pub(crate) mod shared_transaction;
 pub(crate) mod slots;
 pub(crate) mod state;
-#[cfg(feature = "migrations")]
 pub(crate) mod tokens;
 pub(crate) mod transport;
 

@@ -306,28 +306,44 @@ impl Statement for ReadAutocommit {
     }
 }
 
-/// Queries whether a timeout of a wait for a row rolls back the whole transaction, and not only its statement.
-pub(crate) struct RollsBackOnTimeout;
+/// The settings that decide whether an error without a specific SQLSTATE can roll back the whole transaction.
+pub(crate) struct AbortSettings {
+    pub(crate) rolls_back_on_timeout: bool,
+    pub(crate) has_snapshot_isolation: bool,
+    /// Whether the session's error messages are in English.
+    pub(crate) is_english: bool,
+}
 
-impl<DB: NamedLockBackend> QueryFragment<DB> for RollsBackOnTimeout {
+pub(crate) struct ReadAbortSettings;
+
+impl<DB: NamedLockBackend> QueryFragment<DB> for ReadAbortSettings {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
-        out.push_sql("@@global.innodb_rollback_on_timeout");
+        // Only MariaDB reads `/*M! */`. Naming the variable would fail on its older versions.
+        out.push_sql(
+            "@@global.innodb_rollback_on_timeout, CAST(/*M! EXISTS (SELECT 1 FROM information_schema.SESSION_VARIABLES \
+             WHERE VARIABLE_NAME = 'INNODB_SNAPSHOT_ISOLATION' AND VARIABLE_VALUE = 'ON') + */ 0 AS SIGNED), \
+             CAST(LEFT(@@lc_messages, 3) = 'en_' AS SIGNED)",
+        );
         Ok(())
     }
 }
 
-impl Query for RollsBackOnTimeout {
-    type SqlType = BigInt;
+impl Query for ReadAbortSettings {
+    type SqlType = (BigInt, BigInt, BigInt);
 }
 
-cached!(RollsBackOnTimeout => RollsBackOnTimeout);
+cached!(ReadAbortSettings => ReadAbortSettings);
 
-impl Statement for RollsBackOnTimeout {
-    type Row = i64;
-    type Response = bool;
+impl Statement for ReadAbortSettings {
+    type Row = (i64, i64, i64);
+    type Response = AbortSettings;
 
-    fn read(&self, rolls_back: i64) -> bool {
-        rolls_back != 0
+    fn read(&self, (on_timeout, isolation, english): Self::Row) -> AbortSettings {
+        AbortSettings {
+            rolls_back_on_timeout: on_timeout != 0,
+            has_snapshot_isolation: isolation != 0,
+            is_english: english != 0,
+        }
     }
 }
 

@@ -13,6 +13,9 @@ use testkit::{
 type Work<'a> = &'a dyn Fn(&mut DbConnection) -> QueryResult<()>;
 type Method = fn(&NamedLock, Work) -> Result<(), NamedLockError>;
 
+const GERMAN: &str = "SET lc_messages = de_DE";
+const DDL: &str = "DROP TABLE IF EXISTS no_such_table";
+
 const METHODS: [Method; 5] = [
     |lock, work| lock.run_transaction(&mut connect(), |conn| Ok(work(conn)?)),
     |lock, work| lock.clone().prepared_transaction().run_transaction(&mut connect(), |conn| Ok(work(conn)?)),
@@ -110,11 +113,46 @@ fn a_transaction_fails_if_its_closure_ignores_an_outdated_snapshot() {
     }
 }
 
+#[test]
+fn an_ignored_outdated_snapshot_is_noticed_in_any_language_whatever_the_closure_sends_next() {
+    if !has_snapshot_isolation() {
+        return;
+    }
+    for (setting, last) in [
+        ("DO 0", "DO 0"),
+        ("DO 0", DDL),
+        ("SET autocommit = 0", "SELECT COUNT(*) INTO @n FROM mysql.innodb_table_stats"),
+    ] {
+        let (mut conflict, mut conn) = (Conflict::on(server()), connect());
+        conn.batch_execute(&format!("{SNAPSHOT_ISOLATION}; {GERMAN}; {setting}")).unwrap();
+        let result = NamedLock::new(unique_name("german")).unwrap().run_transaction(&mut conn, |conn| {
+            conn.batch_execute(&conflict.first_write())?;
+            conflict.outdate_snapshot();
+            conn.batch_execute(&conflict.losing_write()).unwrap_err();
+            Ok(conn.batch_execute(last)?)
+        });
+        assert!(!conflict.is_first_write_stored());
+        assert_matches!(result, Err(NamedLockError::TransactionAborted { .. }), "{setting}, {last}");
+    }
+}
+
+#[test]
+fn under_snapshot_isolation_a_transaction_commits_if_its_closure_ignores_a_timeout() {
+    if has_snapshot_isolation() {
+        let without_autocommit = format!("{SNAPSHOT_ISOLATION}, autocommit = 0");
+        let in_german = format!("{SNAPSHOT_ISOLATION}; {GERMAN}");
+        for (setting, last) in [(SNAPSHOT_ISOLATION, DDL), (&without_autocommit, "DO 0"), (&in_german, "DO 0")] {
+            assert_matches!(ignore_timeout(server(), setting, last), (Ok(()), true), "{setting}, {last}");
+        }
+    }
+}
+
 /// Runs a transaction that ignores a timeout on a row, and then sends `last`. Returns the transaction's result, and
 /// whether its first write is stored.
-fn ignore_timeout(server: &Server, last: &str) -> (Result<(), NamedLockError>, bool) {
-    let mut conflict = Conflict::on(server);
-    let result = NamedLock::new(unique_name("ignored")).unwrap().run_transaction(&mut connect_to(server), |conn| {
+fn ignore_timeout(server: &Server, setting: &str, last: &str) -> (Result<(), NamedLockError>, bool) {
+    let (mut conflict, mut conn) = (Conflict::on(server), connect_to(server));
+    conn.batch_execute(setting).unwrap();
+    let result = NamedLock::new(unique_name("ignored")).unwrap().run_transaction(&mut conn, |conn| {
         conn.batch_execute(&format!("{SHORTEST_LOCK_WAIT}; {}", conflict.first_write()))?;
         conflict.lock_second_row();
         sql_query(conflict.losing_write()).execute(conn).unwrap_err();
@@ -126,9 +164,8 @@ fn ignore_timeout(server: &Server, last: &str) -> (Result<(), NamedLockError>, b
 /// After DDL, no transaction is open, although nothing was rolled back.
 #[test]
 fn by_default_a_transaction_commits_if_its_closure_ignores_a_timeout() {
-    for last in ["DO 0", "DROP TABLE IF EXISTS no_such_table"] {
-        let outcome = ignore_timeout(server(), last);
-        assert_matches!(outcome, (Ok(()), true), "{last}");
+    for (setting, last) in [("DO 0", "DO 0"), ("DO 0", DDL), (GERMAN, "DO 0"), (GERMAN, DDL)] {
+        assert_matches!(ignore_timeout(server(), setting, last), (Ok(()), true), "{setting}, {last}");
     }
 }
 
@@ -139,7 +176,10 @@ mod special_servers {
 
     #[test]
     fn a_transaction_fails_if_its_closure_ignores_a_timeout_that_rolls_it_back() {
-        let outcome = ignore_timeout(&server_that_rolls_back_on_timeout(), "DO 0");
-        assert_matches!(outcome, (Err(NamedLockError::TransactionAborted { .. }), false));
+        let server = server_that_rolls_back_on_timeout();
+        for (setting, last) in [("DO 0", "DO 0"), ("DO 0", DDL), (GERMAN, "DO 0"), (GERMAN, DDL)] {
+            let outcome = ignore_timeout(&server, setting, last);
+            assert_matches!(outcome, (Err(NamedLockError::TransactionAborted { .. }), false), "{setting}, {last}");
+        }
     }
 }

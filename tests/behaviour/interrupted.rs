@@ -126,12 +126,13 @@ fn lock_both_with_retries(first: &str, second: &str, both_hold: &Barrier) -> (Db
             if deadlocks == 0 {
                 both_hold.wait();
             }
-            conn.with_named_lock(second, AMPLE_TIME, |_| Ok(()))
+            conn.with_named_lock(second, AMPLE_TIME, |_| Outcome::Ok(()))
+                .inspect_err(|error| assert!(error.is_transient()))
         });
         match outcome {
             Ok(()) => return (conn, deadlocks),
             Err(error @ NamedLockError::Deadlock { .. }) => {
-                assert!(error.is_transient());
+                assert!(error.work_ran(), "the outer closure has run");
                 deadlocks += 1;
             }
             Err(other) => panic!("{other:?}"),

@@ -2,6 +2,7 @@
 //! `TEST_SERVER=mysql`, or set `DATABASE_URL` to use a running one.
 
 mod aborted_transactions;
+mod classes;
 mod clean_sessions;
 mod clean_sessions_autocommit;
 mod clean_sessions_interrupted;
@@ -23,11 +24,13 @@ mod interrupted;
 mod interrupted_repeatedly;
 mod interrupted_transactions;
 mod keep_alive;
+mod killed_sessions;
 mod left_in_session;
 mod left_open;
 mod logging;
 mod lost;
 mod names;
+mod nested_errors;
 mod pitfalls_of_peers;
 mod prepared_transactions;
 mod raw_transactions;
@@ -43,3 +46,4 @@ mod waiting;
 mod watched_guards;
 mod ways_out;
 mod within;
+mod wrapped_hooks;

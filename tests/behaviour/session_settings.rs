@@ -205,6 +205,7 @@ fn a_timeout_is_reported_with_max_error_count_zero() {
 /// SQLSTATE. On MySQL, only the error number (3058) identifies a deadlock, so the crate reports `Interrupted`.
 #[test]
 fn a_deadlock_is_reported_as_a_transient_error_with_max_error_count_zero() {
+    let assert_transient = |error: &NamedLockError| assert!(error.is_transient());
     let (a, b, both_hold) = (unique_name("no_errors_a"), unique_name("no_errors_b"), Barrier::new(2));
     let (mut one, mut other) = (connect(), connect());
     for conn in [&mut one, &mut other] {
@@ -215,7 +216,7 @@ fn a_deadlock_is_reported_as_a_transient_error_with_max_error_count_zero() {
         let waits = scope.spawn(|| {
             one.with_named_lock(&*a, AMPLE_TIME, |conn| {
                 both_hold.wait();
-                conn.with_named_lock(&*b, AMPLE_TIME, |_| Outcome::Ok(()))
+                conn.with_named_lock(&*b, AMPLE_TIME, |_| Outcome::Ok(())).inspect_err(assert_transient)
             })
         });
         let closes_the_deadlock = other.with_named_lock(&*b, AMPLE_TIME, |conn| {
@@ -223,7 +224,7 @@ fn a_deadlock_is_reported_as_a_transient_error_with_max_error_count_zero() {
             // Let the other session wait first. If both begin to wait at the same moment, the server may report a
             // deadlock to both.
             wait_until_waiting(id_of_one);
-            conn.with_named_lock(&*a, AMPLE_TIME, |_| Outcome::Ok(()))
+            conn.with_named_lock(&*a, AMPLE_TIME, |_| Outcome::Ok(())).inspect_err(assert_transient)
         });
         [waits.join().unwrap(), closes_the_deadlock]
     });
@@ -234,7 +235,6 @@ fn a_deadlock_is_reported_as_a_transient_error_with_max_error_count_zero() {
         NamedLockError::Interrupted { .. } if is_mysql() => {}
         other => panic!("{other:?}"),
     }
-    assert!(error.is_transient());
     [a, b].iter().for_each(|name| assert_free(name));
 }
 

@@ -100,30 +100,30 @@ fn an_applications_error_type_covers_a_job_and_its_work() {
 }
 
 #[test]
-fn an_applications_error_type_reports_only_transient_errors_as_busy() {
+fn an_applications_error_type_allows_a_retry_only_after_a_transient_error() {
     let (busy, free) = (unique_name("busy"), unique_name("free"));
     let _holder = hold_elsewhere(&busy);
     let sell =
         |name: &str| connect().with_named_lock_transaction(name, Duration::ZERO, |conn| Ok(failing_query(conn)?));
-    assert_matches!(sell(&busy), Err(ShopError::Busy(NamedLockError::Timeout { .. })));
-    assert_matches!(sell(""), Err(ShopError::Lock(NamedLockError::InvalidName { .. })));
-    assert_matches!(sell(&free), Err(ShopError::Database(_)));
+    assert_matches!(sell(&busy), Err(error @ ShopError::Lock(NamedLockError::Timeout { .. })) if error.may_retry());
+    assert_matches!(sell(""), Err(error @ ShopError::Lock(NamedLockError::InvalidName { .. })) if !error.may_retry());
+    assert_matches!(sell(&free), Err(error @ ShopError::Database(_)) if !error.may_retry());
 
     let locks = NamedLockPool::new(pool_of_one());
     let _only_connection = locks.pool().get().unwrap();
     let exhausted = locks.with_named_lock(&free, Duration::from_millis(100), |_| Ok(()));
-    assert_matches!(exhausted, Err(ShopError::Busy(NamedLockError::NoConnection { .. })));
+    assert_matches!(exhausted, Err(error @ ShopError::Lock(NamedLockError::NoConnection { .. })) if error.may_retry());
 }
 
 #[test]
-fn an_applications_error_type_reports_a_nested_section_as_busy_after_the_outer_closure_has_written() {
+fn an_applications_error_type_allows_no_retry_for_a_nested_section_after_the_outer_closure_has_written() {
     let (database, inner) = (database(), unique_name("inner"));
     let _holder = hold_elsewhere(&inner);
     let nested = database.connect().with_named_lock(unique_name("outer"), AMPLE_TIME, |conn| {
         conn.batch_execute("CREATE TABLE written (id INT)")?;
         conn.with_named_lock(&inner, Duration::ZERO, |_| Ok(()))
     });
-    assert_matches!(nested, Err(ShopError::Busy(_)));
+    assert_matches!(&nested, Err(error @ ShopError::Lock(NamedLockError::Timeout { .. })) if !error.may_retry());
     assert!(database.has_table("written"), "{nested:?}");
 }
 

@@ -16,6 +16,7 @@ use diesel::{
     sql_query,
 };
 use diesel_named_lock::{
+    LockInstrumentation,
     job::{JobOutcome, JobState, SingletonJob},
     migration::{MIGRATIONS, MigrationExt},
 };
@@ -94,11 +95,18 @@ fn rows_are_not_copied_twice_if_the_server_finishes_the_statement_of_a_killed_ho
 
 /// Gives each connection a hook, as an application does that traces its queries.
 #[derive(Debug)]
-struct OwnHook;
+struct OwnHook {
+    is_wrapped: bool,
+}
 
 impl CustomizeConnection<MysqlConnection, r2d2::Error> for OwnHook {
     fn on_acquire(&self, conn: &mut MysqlConnection) -> Result<(), r2d2::Error> {
-        conn.set_instrumentation(|_: InstrumentationEvent<'_>| {});
+        let hook = |_: InstrumentationEvent<'_>| {};
+        if self.is_wrapped {
+            conn.set_instrumentation(LockInstrumentation::new(hook))
+        } else {
+            conn.set_instrumentation(hook)
+        }
         Ok(())
     }
 }
@@ -126,7 +134,7 @@ fn under_random_kills_work_with_procedures_is_never_repeated_and_never_a_false_s
             let manager = Manager::new(proxy.url().replace("/test", &format!("/{}", database.name)));
             let pool = Pool::builder()
                 .max_size(1)
-                .connection_customizer(Box::new(OwnHook))
+                .connection_customizer(Box::new(OwnHook { is_wrapped: fastrand::bool() }))
                 .test_on_check_out(false)
                 .build(manager)
                 .unwrap();
@@ -187,12 +195,15 @@ fn a_timer_thread_that_catches_a_panic_of_the_work_retries_the_job() {
 #[test]
 fn the_job_can_run_a_query_that_has_failed_in_a_request_handler() {
     assert_no_hang(|| {
-        let database = shop();
-        let pool = Pool::new(Manager::new(&database.url)).unwrap();
-        let mut handlers = Vec::from_iter((0..pool.max_size()).map(|_| pool.get().unwrap()));
-        handlers.iter_mut().for_each(|conn| assert!(failing_query(conn).is_err()));
-        drop(handlers);
-        assert_eq!(tick(&pool, |conn| succeeding_query(conn).map(|_| 1)).unwrap(), JobOutcome::Ran(1));
+        for builder in [Pool::builder(), Pool::builder().connection_customizer(Box::new(OwnHook { is_wrapped: true }))]
+        {
+            let database = shop();
+            let pool = builder.build(Manager::new(&database.url)).unwrap();
+            let mut handlers = Vec::from_iter((0..pool.max_size()).map(|_| pool.get().unwrap()));
+            handlers.iter_mut().for_each(|conn| assert!(failing_query(conn).is_err()));
+            drop(handlers);
+            assert_eq!(tick(&pool, |conn| succeeding_query(conn).map(|_| 1)).unwrap(), JobOutcome::Ran(1));
+        }
     });
 }
 

@@ -50,6 +50,41 @@ async fn a_transaction_fails_if_its_closure_ignores_a_deadlock() {
     }
 }
 
+#[derive(diesel::QueryableByName)]
+struct AnyRow {}
+
+/// diesel-async reports a query as finished before its rows arrive, so no hook sees this deadlock.
+#[tokio::test]
+async fn a_transaction_fails_if_its_closure_ignores_the_deadlock_of_a_locking_read() {
+    for locking in ["FOR UPDATE", "LOCK IN SHARE MODE"] {
+        let (deadlock, lock) = (Deadlock::new(), NamedLock::new(unique_name("read")).unwrap());
+        let work = async |conn: &mut AsyncDbConnection| {
+            sql_query(deadlock.first_write()).execute(conn).await?;
+            deadlock.start_rival();
+            let read = sql_query(deadlock.losing_read().replace("FOR UPDATE", locking));
+            assert!(read.load::<AnyRow>(conn).await.is_err());
+            Ok(())
+        };
+        let result = lock.run_transaction(&mut connect().await, work).await;
+        assert_matches!(result, Err(NamedLockError::TransactionAborted { .. }), "{locking}");
+    }
+}
+
+#[tokio::test]
+async fn a_transaction_with_a_locking_read_commits_even_if_it_has_run_ddl_or_handled_a_duplicate_key() {
+    for last in ["DO 0", "DROP TABLE IF EXISTS no_such_table", "SET @n = 1", "COMMIT"] {
+        let (deadlock, lock) = (Deadlock::new(), NamedLock::new(unique_name("read")).unwrap());
+        let work = async |conn: &mut AsyncDbConnection| {
+            sql_query(deadlock.losing_read()).load::<AnyRow>(conn).await?;
+            sql_query(deadlock.first_write()).execute(conn).await?;
+            sql_query(deadlock.duplicate_key()).execute(conn).await.unwrap_err();
+            conn.batch_execute(last).await
+        };
+        assert_eq!(lock.run_transaction(&mut connect().await, work).await, Ok(()), "{last}");
+        assert!(deadlock.is_first_write_stored());
+    }
+}
+
 /// Returns the result of a transaction that ignores a conflict, and whether its first write is stored.
 async fn ignore_conflict(
     server: &Server,

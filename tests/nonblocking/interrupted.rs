@@ -328,3 +328,21 @@ async fn a_query_in_a_transaction_is_retried_although_the_query_for_its_error_nu
     }));
     SingletonJob::new(name).unwrap().per_database().lock_name_on(&mut conn).await.unwrap();
 }
+
+#[tokio::test]
+async fn a_killed_session_causes_at_most_twenty_failing_queries() {
+    for has_transaction in [false, true] {
+        let (mut conn, failures) = (connect().await, testkit::hooks::Failures::default());
+        diesel_async::AsyncConnection::set_instrumentation(&mut conn, failures.hook());
+        let (session, lock) =
+            (id(&mut conn).await, NamedLock::new(unique_name("killed")).unwrap().idle_limit(testkit::common::NEVER));
+        let work = async |_: &mut AsyncDbConnection| {
+            testkit::common::kill(session);
+            until("the session to be gone", || !testkit::common::is_alive(session)).await;
+            Ok::<_, NamedLockError>(())
+        };
+        if has_transaction { lock.run_transaction(&mut conn, work).await } else { lock.run(&mut conn, work).await }
+            .unwrap_err();
+        assert!(failures.count() <= 20, "{}", failures.count());
+    }
+}

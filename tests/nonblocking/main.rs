@@ -22,6 +22,7 @@ mod ignored_deadlocks;
 mod interrupted;
 mod logging;
 mod mobc;
+mod nested_errors;
 mod out_of_sync;
 #[cfg(feature = "bb8")]
 mod raw_transactions;

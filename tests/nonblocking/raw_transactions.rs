@@ -2,15 +2,18 @@
 
 use std::assert_matches;
 
+use diesel::QueryResult;
 use diesel_async::{AsyncConnection, SimpleAsyncConnection};
 use diesel_named_lock::{
     NamedLockError,
     nonblocking::{NamedLock, NamedLockExt, pool::NamedLockPool},
 };
 use testkit::{
-    common::{AMPLE_TIME, NEVER, assert_free, unique_name},
+    backend::AsyncDbConnection,
+    common::{AMPLE_TIME, NEVER, assert_free, server, unique_name},
     hooks::before_each_statement,
-    nonblocking::{bb8_of, connect, number, table, until},
+    interrupting::InterruptingProxy,
+    nonblocking::{bb8_of, connect, number, polling, table, until},
 };
 
 type Outcome<T = ()> = Result<T, NamedLockError>;
@@ -70,4 +73,19 @@ async fn a_pool_passes_no_raw_transaction_to_its_next_section() {
     let (first, next) = tokio::join!(first, next);
     assert_matches!(first, Err(NamedLockError::TransactionLeftOpen { .. }));
     assert_eq!(next.unwrap(), 0);
+}
+
+/// diesel-async considers the transaction ended after a failed `COMMIT`, although it is still open on the server.
+#[tokio::test]
+async fn a_transaction_whose_commit_was_refused_inside_a_section_is_rolled_back() {
+    let proxy = InterruptingProxy::to(server().tcp_url());
+    let mut conn = polling::connect_to(proxy.url()).await;
+    let (table, lock) = (table(&mut conn).await, NamedLock::new(unique_name("refused")).unwrap());
+    let insert = format!("INSERT INTO {table} VALUES (1)");
+    proxy.interrupt(1, "COMMIT");
+    let work =
+        async |conn: &mut AsyncDbConnection| conn.transaction(async |conn| conn.batch_execute(&insert).await).await;
+    lock.run(&mut conn, work).await.unwrap_err();
+    conn.transaction(async |_| QueryResult::Ok(())).await.unwrap();
+    assert_eq!(number(&mut conn, &format!("SELECT COUNT(*) AS number FROM {table}")).await, 0);
 }

@@ -57,6 +57,25 @@ async fn a_section_on_a_warm_connection_is_two_round_trips_and_no_prepare() {
 }
 
 #[tokio::test]
+async fn a_locking_read_adds_one_round_trip_to_a_transaction() {
+    let table = testkit::nonblocking::table(&mut connect().await).await;
+    let [plain, locking] =
+        ["", "FOR UPDATE"].map(|locking| format!("SELECT COUNT(*) AS number FROM {table} {locking}"));
+    let mut round_trips = Vec::new();
+    for read in [plain, locking] {
+        let section = async |mut conn: AsyncDbConnection| {
+            let work = async |conn: &mut AsyncDbConnection| {
+                Ok::<_, NamedLockError>(testkit::nonblocking::number(conn, &read).await)
+            };
+            conn.with_named_lock_transaction(unique_name("cost"), AMPLE_TIME, work).await.unwrap();
+            conn
+        };
+        round_trips.push(round_trips_of(section).await[0]);
+    }
+    assert_eq!(round_trips, [5, 6]);
+}
+
+#[tokio::test]
 async fn a_section_with_a_transaction_is_four_round_trips() {
     let section = async |mut conn: AsyncDbConnection| {
         let ran =

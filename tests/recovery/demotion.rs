@@ -305,3 +305,80 @@ async fn wait_for_old_leader_prevents_two_leaders_at_once() {
     assert!(new.wait_for_old_leader().campaign(PATIENCE).await.unwrap().is_leader() && !old_for_async.is_leader());
     assert_eq!(leading.recv_timeout(PATIENCE).unwrap(), (true, false));
 }
+
+/// After a switchover, the new primary grants the lock to another caller.
+#[test]
+fn pings_and_still_holds_report_a_loss_after_a_demotion_unless_the_lock_allows_that() {
+    let (server, interval) = (start(&[]), std::time::Duration::from_millis(10));
+    for allows in [false, true] {
+        let lock = |lock: NamedLock| if allows { lock.allow_read_only() } else { lock };
+        let single = || lock(NamedLock::new(unique_name("demoted")).unwrap());
+        // Returns whether `is_lost` becomes true after a demotion. `silent_for` shows when a later ping has succeeded.
+        let demote = |is_lost: &dyn Fn() -> bool, silent_for: &dyn Fn() -> std::time::Duration| {
+            set_read_only(&server, true);
+            let demoted = std::time::Instant::now();
+            wait_until("a ping", || is_lost() || silent_for() + interval < demoted.elapsed());
+            set_read_only(&server, false);
+            is_lost()
+        };
+
+        for lock in [single(), lock(NamedLock::all_of(["a", "b"].map(unique_name)).unwrap())] {
+            let mut guard = lock.acquire(connect_to(&server)).unwrap();
+            set_read_only(&server, true);
+            let holds =
+                [guard.still_holds().unwrap(), NamedLockExt::still_holds(&mut *guard, &lock.names()[0]).unwrap()];
+            set_read_only(&server, false);
+            assert_eq!(holds, [allows; 2]);
+        }
+
+        let watched = single().acquire(connect_to(&server)).unwrap().keep_alive(interval).unwrap();
+        assert_eq!(demote(&|| watched.is_lost(), &|| watched.silent_for()), !allows);
+        assert_eq!(watched.into_guard().release().is_ok(), allows);
+
+        let section = single().section(&mut connect_to(&server), |conn| {
+            conn.keep_alive_while(interval, |watch| demote(&|| watch.is_lost(), &|| watch.silent_for()))
+        });
+        assert_matches!(section, Ok(section) if section.value == !allows && section.error.is_none() == allows);
+
+        let job = SingletonJob::new(unique_name("job")).unwrap();
+        let outcome =
+            if allows { job.allow_read_only() } else { job }.run_kept_alive(&mut connect_to(&server), |watch, _| {
+                assert_eq!(demote(&|| watch.is_lost(), &|| watch.silent_for()), !allows);
+                Ok::<_, JobError>(())
+            });
+        assert_eq!(outcome.is_ok(), allows, "{outcome:?}");
+    }
+}
+
+#[tokio::test]
+async fn async_pings_and_still_holds_report_a_loss_after_a_demotion() {
+    use nonblocking::NamedLockExt;
+
+    let (server, interval) = (start(&[]), std::time::Duration::from_millis(10));
+    let lock = || nonblocking::NamedLock::new(unique_name("demoted")).unwrap();
+    let connect = || testkit::nonblocking::polling::connect_to(server.tcp_url());
+    let watched = lock().acquire(connect().await).await.unwrap().keep_alive(interval).await.unwrap();
+    let (lock, mut conn) = (lock(), connect().await);
+    let name = lock.names()[0].clone();
+    let section = lock.run(&mut conn, async |conn| {
+        set_read_only(&server, true);
+        assert!(!conn.still_holds(&name).await?);
+        conn.keep_alive_while(interval, async |watch| {
+            testkit::nonblocking::until("the loss", || watch.is_lost()).await
+        })
+        .await;
+        Ok(())
+    });
+    assert_matches!(section.await, Err(NamedLockError::Lost { .. }));
+    timeout(PATIENCE, watched.lost()).await.unwrap();
+}
+
+#[test]
+fn a_session_without_a_running_section_is_not_checked_for_a_demotion() {
+    let (server, name) = (start(&[]), unique_name("raw"));
+    let mut conn = connect_to(&server);
+    conn.with_named_lock(&name, AMPLE_TIME, |_| Ok::<_, NamedLockError>(())).unwrap();
+    set_read_only(&server, true);
+    get_lock(&mut conn, &name, 0);
+    assert!(!conn.keep_alive_while(NEVER, |watch| watch.is_lost()) && conn.still_holds(&name).unwrap());
+}

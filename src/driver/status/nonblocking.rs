@@ -8,7 +8,7 @@ use diesel::{
 };
 use diesel_async::TransactionManager;
 
-use crate::driver::{abort_counts::AbortCounts, connection::nonblocking::AnyConnection, hook};
+use crate::driver::connection::nonblocking::AnyConnection;
 
 /// Returns how many transactions and savepoints are open, as far as Diesel knows. A test transaction does not count.
 ///
@@ -45,15 +45,9 @@ fn depth_with_test<C: AnyConnection>(conn: &mut C) -> QueryResult<u32> {
     Ok(status(conn).transaction_depth()?.map_or(0, Into::into))
 }
 
-/// The async version of [`super::aborts`]. diesel-async recognises the deadlock of a batch, so none is merely possible.
-pub(crate) fn aborts<C: AnyConnection>(conn: &mut C) -> AbortCounts {
-    let counts = hook::aborts(conn.instrumentation()).unwrap_or_else(|| super::flagged_deadlock(status(conn)));
-    AbortCounts { possible: 0, ..counts }
-}
-
 /// The async version of [`super::requires_rollback`].
 pub(crate) fn requires_rollback<C: AnyConnection>(conn: &mut C) -> bool {
-    super::flagged_deadlock(status(conn)).certain > 0
+    super::is_flagged(status(conn))
 }
 
 /// Makes Diesel believe that a transaction has begun.

@@ -168,7 +168,7 @@ impl Scripted for crate::statement::transport::UsesTcp {}
 
 impl Scripted for crate::statement::session::ReadAutocommit {}
 
-impl Scripted for crate::statement::session::RollsBackOnTimeout {}
+impl Scripted for crate::statement::session::ReadAbortSettings {}
 
 impl Scripted for crate::statement::session::LastErrorNumber {}
 

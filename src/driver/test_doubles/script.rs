@@ -7,7 +7,7 @@ use diesel::{
     expression::QueryMetadata,
     mysql::Mysql,
     query_builder::Query,
-    result::{DatabaseErrorKind, Error, QueryResult},
+    result::{Error, QueryResult},
 };
 
 use crate::{
@@ -240,8 +240,9 @@ impl FakeConnection {
     }
 }
 
+/// Returns an error that is retried like an interruption. A `DatabaseError` would need a SQLSTATE for that.
 fn interruption() -> Error {
-    Error::DatabaseError(DatabaseErrorKind::Unknown, Box::new("interrupted".to_owned()))
+    Error::QueryBuilderError("interrupted".into())
 }
 
 pub(crate) struct FakeDriver;

@@ -13,7 +13,7 @@ use crate::{
     error::NamedLockError,
     lock::{NamedLock, watch::Watch},
     name::LockName,
-    section::aliases::holds_lock_or_alias,
+    section::registry::{holds_lock_or_alias, needs_writable},
     statement::backend::NamedLockBackend,
 };
 
@@ -170,7 +170,7 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     /// A failed ping is retried, because `KILL QUERY` may have interrupted it. There are at most 20 attempts in total.
     /// If all attempts fail, [`Watch::is_lost`] returns `true` from then on, and the connection is marked as broken, so
     /// that a pool closes it. After `compute` has returned, the crate kills the session, and the section fails. The
-    /// same happens if no ping succeeds for as long as the server lets the session be idle, as in a network partition.
+    /// same happens if a ping finds that the server has become read-only, or if no ping succeeds for as long as the server lets the session be idle, as in a network partition.
     ///
     /// A ping is not retried if it finds that Galera has [aborted Diesel's open
     /// transaction](crate::docs::servers_and_proxies#aborted-transactions). That has the same effect as the failure of
@@ -217,6 +217,7 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
         F: FnOnce(&Watch) -> T,
     {
         let watch = Watch::with_unknown_limit(Instant::now(), "keep_alive_while".to_owned());
+        let watch = watch.requiring_writable(needs_writable::<Blocking, Self>(self));
         keep_alive::keep_alive_while(self, interval, watch, compute)
     }
 
@@ -226,9 +227,12 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     /// risk that the step runs without the lock. Some risk remains, because the session may be killed right after the
     /// server has responded.
     ///
+    /// The result is `false` if the server has become read-only during a section, unless that section has
+    /// [`allow_read_only`](crate::NamedLock::allow_read_only).
+    ///
     /// `name` may also be the name of the permits, the shared lock or the job whose section is running. If the
-    /// connection has your own `Instrumentation`, the crate can't remember such a name, and returns `false` unless a
-    /// lock on the server has it. In that case, use `SingletonJob::lock_name_on`, or a guard's `still_holds`.
+    /// connection has your own `Instrumentation` without [`LockInstrumentation`](crate::LockInstrumentation), the crate
+    /// can't remember such a name, and returns `false` unless a lock on the server has it. In that case, use `SingletonJob::lock_name_on`, or a guard's `still_holds`.
     ///
     /// ```no_run
     /// # use std::time::Duration;

@@ -154,7 +154,8 @@ impl<C: AnyConnection> NamedLockGuard<C> {
     /// Queries the server to check whether the session currently holds all of the guard's locks. This takes one round
     /// trip.
     ///
-    /// Even if the result is `true`, the lock may be lost right after the server has responded.
+    /// The result is `false` if the server has become read-only, unless the lock has
+    /// [`allow_read_only`](NamedLock::allow_read_only). Even if the result is `true`, the lock may be lost right after the server has responded.
     ///
     /// # Errors
     ///

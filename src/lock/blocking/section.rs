@@ -7,7 +7,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use diesel::result::{Error, QueryResult};
+use diesel::{
+    Connection,
+    result::{Error, QueryResult},
+};
 use log::warn;
 use scopeguard::{OnUnwind, ScopeGuard};
 
@@ -25,6 +28,7 @@ use crate::{
     error::NamedLockError,
     lock::{NamedLock, owned::Owned},
     name::{LockName, names::Names},
+    nesting,
     section::{
         acquire::Request,
         after_panic::Enclosing,
@@ -108,7 +112,7 @@ fn guard<P: BlockingAccess>(conn: P, tracker: LockTracker) -> Guarded<P> {
 
 impl<P: BlockingAccess> ActiveSection<P> {
     pub(crate) fn run<T>(mut self, work: impl FnOnce(&mut P::Outer) -> T) -> Section<T> {
-        let value = work(self.outer());
+        let value = nesting::call(|| work(self.outer()));
         self.finish(value).1
     }
 
@@ -116,7 +120,7 @@ impl<P: BlockingAccess> ActiveSection<P> {
         mut self,
         work: impl FnOnce(&mut P::Outer) -> Result<T, E>,
     ) -> Section<Result<T, E>> {
-        let result = work(self.outer());
+        let result = nesting::call(|| work(self.outer()));
         self.note_result(&result);
         self.is_error_returned = result.is_ok();
         self.finish(result).1
@@ -157,7 +161,7 @@ impl<P: BlockingAccess> ActiveSection<P> {
     /// hang when the next section executes it, while that section holds a lock.
     pub(crate) fn clear_cache_if_failed(&mut self) {
         let returned_error = mem::take(&mut self.returned_error);
-        if hook::has_failed(self.conn()).unwrap_or(returned_error) && !self.tracker().was_killed() {
+        if hook::has_failed(self.conn().instrumentation()).unwrap_or(returned_error) && !self.tracker().was_killed() {
             clean_up(self.conn(), cache::clear);
         }
     }

@@ -11,7 +11,7 @@ use crate::{
     error::NamedLockError,
     name::LockName,
     section::{
-        ignored_errors::has_aborted,
+        ignored_errors::{has_aborted, watch},
         queries::{roll_back_after_failed_commit, roll_back_raw_sql},
     },
 };
@@ -41,7 +41,7 @@ where
     let is_outermost = !is_test && status::depth(conn) == Ok(0);
     let (mut error, mut was_healthy) = (None, false);
     let work = |conn: &mut C| {
-        let earlier = status::aborts(conn);
+        let earlier = watch::<Blocking, C>(conn);
         let mut value = work(conn);
         if value.is_ok() && ready(has_aborted::<Blocking, C>(conn, earlier)) {
             value = Err(Error::from(NamedLockError::TransactionAborted { name: name.clone() }).into());

@@ -18,7 +18,7 @@ use crate::{
     error::NamedLockError,
     lock::watch::Watch,
     name::LockName,
-    section::aliases::holds_lock_or_alias,
+    section::registry::{holds_lock_or_alias, needs_writable},
     statement::backend::NamedLockBackend,
 };
 
@@ -187,6 +187,7 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
                 Some(limit) => Watch::new(start, limit, name),
                 None => Watch::with_unknown_limit(start, name),
             };
+            let watch = watch.requiring_writable(needs_writable::<Nonblocking, Self>(self));
             keep_alive::keep_alive_while(self, interval, &watch, compute(&watch)).await
         })
     }
@@ -197,9 +198,12 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     /// risk that the step runs without the lock. Some risk remains, because the session may be killed right after the
     /// server has responded.
     ///
+    /// The result is `false` if the server has become read-only during a section, unless that section has
+    /// [`allow_read_only`](crate::NamedLock::allow_read_only).
+    ///
     /// `name` may also be the name of the permits, the shared lock or the job whose section is running. If the
-    /// connection has your own `Instrumentation`, the crate can't remember such a name, and returns `false` unless a
-    /// lock on the server has it. In that case, use `SingletonJob::lock_name_on`, or a guard's `still_holds`.
+    /// connection has your own `Instrumentation` without [`LockInstrumentation`](crate::LockInstrumentation), the crate
+    /// can't remember such a name, and returns `false` unless a lock on the server has it. In that case, use `SingletonJob::lock_name_on`, or a guard's `still_holds`.
     ///
     /// # Errors
     ///

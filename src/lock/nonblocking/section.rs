@@ -18,9 +18,10 @@ use crate::{
     error::NamedLockError,
     lock::owned::Owned,
     name::names::Names,
+    nesting,
     section::{
         acquire::Request, kill::kill_own, log_line, outcome::Section, queries::describe_holder,
-        refusal::needs_other_connection, tracker::LockTracker,
+        replacement::needs_other_connection, tracker::LockTracker,
     },
     session::{ConnectionId, SessionInfo},
 };
@@ -109,7 +110,8 @@ impl<P: AsyncAccess> ActiveSection<P> {
         T: Send,
         for<'r> F: AsyncFnOnce(&'r mut P::Outer) -> T + AsyncWork<&'r mut P::Outer, T, Future: Send> + Send,
     {
-        let outcome = self.idle_scope().run(pin!(catch_panic(async { work(self.outer()).await }))).await;
+        let outcome =
+            self.idle_scope().run(pin!(catch_panic(async { nesting::poll(pin!(work(self.outer()))).await }))).await;
         self.is_error_returned = outcome.as_ref().is_ok_and(is_error_returned);
         match outcome {
             Ok(value) => self.finish(value).await.section,

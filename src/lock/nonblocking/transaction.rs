@@ -17,7 +17,7 @@ use crate::{
     name::LockName,
     section::{
         after_panic::Enclosing,
-        ignored_errors::has_aborted,
+        ignored_errors::{has_aborted, watch},
         queries::{roll_back_after_failed_commit, roll_back_raw_sql},
     },
 };
@@ -88,7 +88,7 @@ where
     // panic on the next such statement in a debug build.
     status::depth(conn)?;
     C::TransactionManager::begin_transaction(conn).await?;
-    let earlier = status::aborts(conn);
+    let earlier = watch::<Nonblocking, C>(conn);
     match work(&mut *conn).await {
         Ok(_) if has_aborted::<Nonblocking, C>(conn, earlier).await => {
             roll_back(conn).await?;

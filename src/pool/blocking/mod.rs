@@ -387,7 +387,7 @@ impl<M: ManageConnection> NamedLockPoolBuilder<M> {
     /// * A closure may start on a session that has already lost the lock. Its section fails, but only after the closure
     ///   has run.
     /// * After SQL that may have begun a transaction, such as `CALL`, the hand-off is confirmed on its own. With your
-    ///   own `Instrumentation`, that applies to every hand-off, so this option gains nothing.
+    ///   own, unwrapped `Instrumentation`, that applies to every hand-off, so this option gains nothing.
     /// * If the pool has no idle connection, a section can't query the server itself. It then waits until a later
     ///   section sends the query, however long the later sections run. The waiting section's thread may hold a guard or
     ///   a permit. If a later section needs that guard or permit, both sections are stuck until a timeout expires.

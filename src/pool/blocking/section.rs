@@ -15,9 +15,10 @@ use crate::{
     error::NamedLockError,
     lock::{NamedLock, blocking::section, owned::Owned},
     name::LockName,
+    nesting::{self, Origin},
     pool::protocol::{HandOffCount, WaitTimes, after_checkout, checkout_limit, timed_out_in_queue},
     queue::line::{NoTurn, Queue},
-    section::{acquire::Request, outcome::Section, refusal::needs_other_connection},
+    section::{acquire::Request, outcome::Section, replacement::needs_other_connection},
 };
 
 /// How far a checkout or an attempt to acquire the lock may overrun its time limit. A thread that takes even longer is
@@ -49,7 +50,7 @@ where
         work: impl FnOnce(&mut PooledConnection<M>) -> Result<T, E>,
     ) -> Result<Section<Result<T, E>>, NamedLockError> {
         let (options, names) = (self.options, self.lock.names());
-        let (mut pooled, result) = self.enter(true)?.run(|active| work(active.conn()));
+        let (mut pooled, result) = self.enter(true)?.run(|active| nesting::call(|| work(active.conn())));
         pooled.active.note_result(&result);
         let may_defer_proof = result.is_ok();
         Ok(pooled.release_or_hand_off(options, names, result, may_defer_proof))
@@ -62,7 +63,7 @@ where
         work: impl FnOnce(&mut PooledConnection<M>) -> T,
     ) -> Result<Section<T>, NamedLockError> {
         let (options, names) = (self.options, self.lock.names());
-        let (pooled, value) = self.enter(true)?.run(|active| work(active.conn()));
+        let (pooled, value) = self.enter(true)?.run(|active| nesting::call(|| work(active.conn())));
         Ok(pooled.release_or_hand_off(options, names, value, false))
     }
 
@@ -110,7 +111,9 @@ where
         let deadline = self.request.deadline;
         self.queue.enter(name, deadline.instant(), takes_hand_off).map_err(|no_turn| match no_turn {
             NoTurn::OwnTurn => NamedLockError::AlreadyHeld { name: name.clone(), connection_id: None },
-            NoTurn::Deadlock if deadline.waits() => NamedLockError::Deadlock { name: name.clone(), source: None },
+            NoTurn::Deadlock if deadline.waits() => {
+                NamedLockError::Deadlock { name: name.clone(), source: None, origin: Origin::here() }
+            }
             // A section with a timeout of zero never waits, so it can't deadlock. Report `NoTurn::Deadlock` as a
             // timeout for such a section.
             NoTurn::Deadlock | NoTurn::TimedOut => timed_out_in_queue(name, deadline, self.queue.holder(name)),

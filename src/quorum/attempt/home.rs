@@ -15,6 +15,7 @@ use super::{Attempt, NotAcquired};
 use crate::{
     driver::{connection::AnyConnection, status},
     error::NamedLockError,
+    nesting::Origin,
     quorum::{
         error::{NodeState, QuorumError},
         message::{NodeGuard, Reply, Task},
@@ -276,7 +277,12 @@ where
     }
 
     fn no_home(&self, deadline: Deadline) -> QuorumError {
-        QuorumError::NoHome { name: self.name().clone(), waited: deadline.elapsed(), nodes: self.reports() }
+        QuorumError::NoHome {
+            name: self.name().clone(),
+            waited: deadline.elapsed(),
+            nodes: self.reports(),
+            origin: Origin::here(),
+        }
     }
 
     fn idle_limit(&self) -> Duration {

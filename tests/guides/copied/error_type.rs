@@ -2,18 +2,20 @@ use diesel_named_lock::{NamedLockError, job::JobError};
 
 #[derive(Debug, thiserror::Error)]
 pub enum ShopError {
-    #[error("the shop is busy, so try again later")]
-    Busy(#[source] NamedLockError),
     #[error(transparent)]
-    Lock(NamedLockError),
+    Lock(#[from] NamedLockError),
     #[error(transparent)]
     Job(#[from] JobError),
     #[error(transparent)]
     Database(#[from] diesel::result::Error),
 }
 
-impl From<NamedLockError> for ShopError {
-    fn from(error: NamedLockError) -> Self {
-        if error.is_transient() { Self::Busy(error) } else { Self::Lock(error) }
+impl ShopError {
+    pub fn may_retry(&self) -> bool {
+        match self {
+            Self::Lock(error) => error.is_transient(),
+            Self::Job(error) => error.is_transient(),
+            Self::Database(_) => false,
+        }
     }
 }

@@ -1,4 +1,4 @@
-use std::{cell::Cell, thread};
+use std::thread;
 
 use backon::{BlockingRetryable, ExponentialBuilder};
 use diesel::{prelude::*, r2d2::ConnectionManager};
@@ -9,13 +9,10 @@ pub fn run_with_retry<T>(
     lock: &NamedLock,
     work: impl Fn(&mut MysqlConnection) -> Result<T, NamedLockError>,
 ) -> Result<T, NamedLockError> {
-    let has_run = Cell::new(false);
-    let attempt = || {
-        locks.run(lock, |conn| {
-            has_run.set(true);
-            work(conn)
-        })
-    };
-    let backoff = ExponentialBuilder::new().with_jitter();
-    attempt.retry(backoff).sleep(thread::sleep).when(|error| error.is_transient() && !has_run.get()).call()
+    let attempt = || locks.run(lock, |conn| work(conn));
+    attempt
+        .retry(ExponentialBuilder::new().with_jitter())
+        .sleep(thread::sleep)
+        .when(NamedLockError::is_transient)
+        .call()
 }

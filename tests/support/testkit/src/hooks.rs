@@ -3,7 +3,7 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU32, Ordering},
     },
     thread,
     time::{Duration, Instant},
@@ -53,6 +53,26 @@ impl Interruptions {
         if !self.was_interrupted.load(Ordering::Relaxed) {
             skip("a `KILL QUERY` that hits a short statement");
         }
+    }
+}
+
+/// Counts the statements that fail, as an application's trace would show them.
+#[derive(Default)]
+pub struct Failures(Arc<AtomicU32>);
+
+impl Failures {
+    pub fn hook(&self) -> impl Instrumentation + use<> {
+        let count = Arc::clone(&self.0);
+        move |event: InstrumentationEvent<'_>| {
+            if let InstrumentationEvent::FinishQuery { query, error: Some(error), .. } = event {
+                println!("{:.70}: {error}", query.to_string());
+                count.fetch_add(1, Ordering::Relaxed);
+            }
+        }
+    }
+
+    pub fn count(&self) -> u32 {
+        self.0.load(Ordering::Relaxed)
     }
 }
 
