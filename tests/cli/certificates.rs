@@ -79,7 +79,7 @@ fn an_option_file_enables_tls_in_the_same_cases_as_for_the_mariadb_client() {
         let both = [server.finish(client, options), server.log_in("", options)];
         assert!(both.iter().all(|login| (login.status == 0) == encrypts), "{options}: {both:?}");
     }
-    assert_one_message(&server.log_in("", "").stderr, "ssl_mode=required");
+    assert_failure(&server.log_in("", ""), 69, "ssl_mode=required");
 }
 
 #[test]
@@ -90,11 +90,11 @@ fn an_option_file_never_weakens_the_tls_settings_of_the_url() {
             assert_eq!(server.log_in(query, options).stderr, "", "{query}, {options}");
         }
         for query in ["ssl_ca=other.pem", "require_ssl=true", "ssl-mode=VERIFY_IDENTITY"] {
-            assert_one_message(&server.log_in(query, options).stderr, "UnknownIssuer");
+            assert_failure(&server.log_in(query, options), 69, "UnknownIssuer");
         }
     }
     for (query, options) in [("ssl_ca=ca.pem", "ssl-verify-server-cert"), ("require_ssl=true", "ssl\nssl-ca=ca.pem")] {
-        assert_one_message(&server.log_in(query, options).stderr, "not valid for name");
+        assert_failure(&server.log_in(query, options), 69, "not valid for name");
     }
     let at_localhost = tool_at("mysql://localhost?ssl_mode=required", &["run", "--defaults-file=my.cnf", "x", "true"]);
     assert_eq!(server.finish(at_localhost, &format!("socket={}", socket(&server.server))).status, 0);
@@ -107,14 +107,14 @@ fn verify_ca_connects_without_a_failed_handshake() {
     let before = server.failed_handshakes();
     assert_eq!(server.log_in("ssl_mode=verify_ca&ssl_ca=ca.pem", "").status, 0);
     assert_eq!(server.failed_handshakes(), before);
-    assert_one_message(&server.log_in("ssl_mode=verify_ca&ssl_ca=other.pem", "").stderr, "UnknownIssuer");
+    assert_failure(&server.log_in("ssl_mode=verify_ca&ssl_ca=other.pem", ""), 69, "UnknownIssuer");
 }
 
 #[test]
 fn the_error_for_an_unsupported_certificate_explains_how_to_fix_it() {
     for (certificate, remedy) in [("version_1.pem", "-extfile"), ("ca.pem", "CA:FALSE")] {
         let Some(server) = TlsServer::start(certificate) else { return skip("a server with TLS") };
-        assert_one_message(&server.log_in("ssl_ca=ca.pem", "").stderr, remedy);
+        assert_failure(&server.log_in("ssl_ca=ca.pem", ""), 69, remedy);
     }
     let Some(server) = TlsServer::start("self_signed.pem") else { return skip("a server with TLS") };
     assert_eq!(server.log_in("ssl_ca=self_signed.pem", "").stderr, "");

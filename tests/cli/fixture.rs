@@ -75,6 +75,13 @@ pub fn assert_one_message(stderr: &str, part: &str) {
     assert!(stderr.contains(part), "{stderr:?} does not say {part:?}");
 }
 
+/// Asserts that the program has exited with `status`, and has printed a single message that contains `part`.
+#[track_caller]
+pub fn assert_failure(ended: &Finished, status: i32, part: &str) {
+    assert_eq!(ended.status, status, "{ended:?}");
+    assert_one_message(&ended.stderr, part);
+}
+
 /// Starts a server for a single test. The server has default settings, so MariaDB can't list its locks yet.
 pub fn private_server() -> Server {
     Server::start(Product::wanted()).unwrap_or_else(|error| panic!("{error}"))

@@ -147,9 +147,9 @@ fn only_verify_identity_checks_the_host_name_but_ssl_ca_is_checked_in_other_mode
     for mode in ["ssl_mode=verify_ca", "ssl_mode=required", ""] {
         let ran = run(mode, "ca.pem");
         assert_eq!(ran.status, 0, "{mode}: {}", ran.stderr);
-        assert_one_message(&run(mode, "client-cert.pem").stderr, "UnknownIssuer");
+        assert_failure(&run(mode, "client-cert.pem"), 69, "UnknownIssuer");
     }
-    assert_one_message(&run("ssl_mode=verify_identity", "ca.pem").stderr, "not valid for any names");
+    assert_failure(&run("ssl_mode=verify_identity", "ca.pem"), 69, "not valid for any names");
 }
 
 #[test]
@@ -157,7 +157,7 @@ fn a_client_certificate_implies_encryption() {
     let holder = |url: &str, cert: &str, key: &str| {
         finish(tool_at(&format!("{url}?ssl_cert={cert}&ssl_key={key}"), &["holder", "x"]))
     };
-    assert_one_message(&holder(server().tcp_url(), "/dev/null", "/no/key").stderr, "/no/key: No such file");
+    assert_failure(&holder(server().tcp_url(), "/dev/null", "/no/key"), 69, "/no/key: No such file");
     assert_eq!(holder(server().tcp_url(), "/dev/null", "/dev/null").status, 69);
     let Some(folder) = certificate_folder() else { return skip("MySQL's own certificates") };
     let url = url_of(&format!("{}:{ENCODED_PASSWORD}", account("REQUIRE X509")), server().tcp_url());
@@ -192,5 +192,5 @@ fn a_wrong_password_fails_without_waiting_for_the_timeout_and_is_reported_despit
 fn connect_timeout_in_the_url_limits_the_time_to_connect() {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("mysql://root@{}?connect_timeout=1", silent.local_addr().unwrap());
-    assert_one_message(&finish(tool_at(&url, &["holder", "x"])).stderr, "no response within 1s");
+    assert_failure(&finish(tool_at(&url, &["holder", "x"])), 69, "no response within 1s");
 }

@@ -129,8 +129,9 @@ fn if_the_end_of_a_job_is_not_confirmed_only_a_success_is_advised_to_be_recorded
         running.close_input();
         wait_until_blocked(&job.0);
         running.signal(Signal::TERM);
-        let message = running.finish().stderr;
-        assert_one_message(&message, "the job may run again");
+        let ended = running.finish();
+        assert_failure(&ended, 76, "the job may run again");
+        let message = ended.stderr;
         // Keep the blocked statement from recording the run. The `KILL` fails if the session has already ended.
         let _ = backup.batch_execute(&format!("KILL QUERY {session}"));
         assert_free_soon(&job.0.name);

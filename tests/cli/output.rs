@@ -53,24 +53,24 @@ fn a_full_disk_on_stdout_is_reported_with_status_74() {
 fn error_messages_and_help_never_show_the_password() {
     let server = server().tcp_url().replace("root@", "nobody:topsecret@");
     let urls = [
-        &*server,
-        "mysql://nobody:topsecret@127.0.0.1:1/test",
-        "mysql://nobody:topsecret@127.0.0.1:wrong/test",
-        "mysql://nobody:topsecret@127.0.0.1/a/b",
-        "mysql://nobody:topsecret@127.0.0.1/test?wrong=1",
-        "mysql://nobody:topsecret@127.0.0.1/test?ssl_mode=wrong",
-        "mysql://nobody:topsecret@127.0.0.1/test?ssl_ca=/no/such/file",
-        "postgres://nobody:topsecret@127.0.0.1/test",
-        "nobody:topsecret",
+        (&*server, 69),
+        ("mysql://nobody:topsecret@127.0.0.1:1/test", 69),
+        ("mysql://nobody:topsecret@127.0.0.1:wrong/test", 64),
+        ("mysql://nobody:topsecret@127.0.0.1:1/a/b", 64),
+        ("mysql://nobody:topsecret@127.0.0.1:1/test?wrong=1", 64),
+        ("mysql://nobody:topsecret@127.0.0.1:1/test?ssl_mode=wrong", 64),
+        ("mysql://nobody:topsecret@127.0.0.1:1/test?ssl_ca=/no/such/file", 69),
+        ("postgres://nobody:topsecret@127.0.0.1:1/test", 64),
+        ("nobody:topsecret", 64),
         // These passwords contain a special character that is not percent-encoded.
-        "mysql://nobody:2024?topsecret@127.0.0.1/test",
-        "mysql://nobody:2024#topsecret@127.0.0.1/test",
-        "mysql://nobody:2024/topsecret@127.0.0.1/test",
+        ("mysql://nobody:2024?topsecret@127.0.0.1/test", 64),
+        ("mysql://nobody:2024#topsecret@127.0.0.1/test", 64),
+        ("mysql://nobody:2024/topsecret@127.0.0.1/test", 64),
     ];
-    for url in urls {
+    for (url, status) in urls {
         for arguments in [&["holder", "x"][..], &["run", "--name", "x", "true"]] {
             let refused = finish(tool_at(url, arguments));
-            assert!([64, 69].contains(&refused.status), "{url}: {}", refused.status);
+            assert_eq!(refused.status, status, "{url}");
             assert_one_message(&refused.stderr, "server");
             assert!(!refused.stderr.contains("topsecret"), "{}", refused.stderr);
         }
@@ -104,11 +104,14 @@ fn a_misplaced_argument_that_looks_like_a_url_is_refused_and_not_echoed() {
 #[test]
 fn a_database_url_is_refused_as_a_lock_name() {
     let url = "mysql://app:topsecret@db/shop";
-    for arguments in
-        [&["run", url, "true"][..], &["holder", url], &["break", url], &["jobs", url, "--success-within", "1h"]]
-    {
+    for (arguments, status) in [
+        (&["run", url, "true"][..], 64),
+        (&["holder", url], 64),
+        (&["break", url], 64),
+        (&["jobs", url, "--success-within", "1h"], 3),
+    ] {
         let refused = finish(tool(arguments));
-        assert!([3, 64].contains(&refused.status) && !format!("{refused:?}").contains("topsecret"), "{refused:?}");
+        assert!(refused.status == status && !format!("{refused:?}").contains("topsecret"), "{refused:?}");
     }
     for name in ["https://example.org/@feed", "mail:ann@example.org"] {
         assert_eq!(finish(tool(&["holder", name])).stdout, format!("`{name}` is free\n"));

@@ -73,7 +73,7 @@ fn each_kind_of_file_is_read_with_common_encodings_and_line_endings() {
 #[test]
 fn concatenated_files_may_each_have_a_byte_order_mark() {
     let options = "\u{feff}[client]\nsocket=/none/first\n[mysqld]\n\u{feff}[client]\nsocket=/none/second";
-    assert_one_message(&log_in("", "--defaults-file", options).stderr, "the server at /none/second: ");
+    assert_failure(&log_in("", "--defaults-file", options), 69, "the server at /none/second: ");
 }
 
 #[test]
@@ -181,6 +181,7 @@ fn a_refused_login_names_the_source_of_the_password_and_mentions_its_spaces() {
         assert_eq!(refused.stderr.contains("whitespace"), parts.contains(&"whitespace"), "{refused:?}");
         assert!(refused.status == 69 && !refused.stderr.contains("secret") && !refused.stderr.contains(PASSWORD));
     }
-    let from_url = log_in(&wrong_url, "--defaults-file", "[client]\npassword=unused").stderr;
-    assert!(from_url.contains("Access denied") && !from_url.contains("option file /"), "{from_url}");
+    let from_url = log_in(&wrong_url, "--defaults-file", "[client]\npassword=unused");
+    assert_failure(&from_url, 69, "Access denied");
+    assert!(!from_url.stderr.contains("option file /"), "{from_url:?}");
 }
