@@ -66,7 +66,7 @@ fn running_true_records_a_success_that_was_not_recorded() {
         // A wait for the lock could last into the next period, and `-E 0` would hide that nothing was recorded.
         assert_eq!(get_lock(&mut conn, &job.0.name, 60), Some(1));
         let busy = job.start("run", &record).finish();
-        assert_ne!(busy.status, 0);
+        assert_eq!(busy.status, 75);
         assert_one_message(&busy.stderr, "held by");
         release_lock(&mut conn, &job.0.name);
         assert_guide_says(&ended.stderr, &["`named-lock jobs NAME`, shows the run as succeeded"]);

@@ -84,6 +84,31 @@ fn a_key_runs_once_and_being_blocked_by_another_key_is_reported() {
 }
 
 #[test]
+fn a_period_that_is_due_exits_with_75_despite_a_conflict_exit_code_while_the_holder_does_other_work() {
+    let holders = [("--once-for monday", "held by connection"), ("", "held by connection"), ("-s", "was not free")];
+    let calls = holders.map(|(other_work, message)| {
+        let job = Job::new();
+        let holder = job.start_running(other_work);
+        let calls = ["-n -E0", "-w 0.1 -E9", "-n -E0 -q"]
+            .map(|options| job.start("run", &format!("{options} --once-per 36500d echo ran")));
+        (job, holder, calls, message)
+    });
+    for (_job, _holder, calls, message) in calls {
+        let ended = calls.map(|mut call| call.finish());
+        assert!(ended.iter().all(|call| call.status == 75 && call.stdout.is_empty()), "{ended:#?}");
+        assert_one_message(&ended[0].stderr, message);
+        assert_eq!(ended[2].stderr, "");
+    }
+}
+
+#[test]
+fn a_job_whose_name_is_used_by_a_shorter_schedule_exits_with_69() {
+    let job = Job::new();
+    job.assert_run("--once-per 1d true", 0, "");
+    assert_one_message(&job.assert_run("-E0 --once-per 36500d echo ran", 69, ""), "give each schedule its own name");
+}
+
+#[test]
 fn keys_with_their_own_locks_run_in_parallel() {
     let job = Job::new();
     let running = ["a", "b"].map(|key| job.start_running(&format!("-n --lock-per-key --once-for {key}")));

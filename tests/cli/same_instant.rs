@@ -100,12 +100,3 @@ fn the_loser_fails_if_its_connection_breaks() {
     assert_eq!(ended.status, 69);
     assert_one_message(&ended.stderr, "nothing has run");
 }
-
-#[test]
-fn a_period_that_is_due_fails_despite_a_conflict_exit_code_of_0_while_a_backfill_runs() {
-    let job = Job::new();
-    let _backfill = job.start_running("--once-for monday");
-    let ended = job.start("run", "-n -E0 --once-per 1d echo ran").finish();
-    assert!(ended.status != 0 && ended.stdout.is_empty(), "{ended:?}");
-    assert_one_message(&ended.stderr, "held by connection");
-}

@@ -84,7 +84,9 @@ impl From<JobError> for Failure {
                 );
                 Self { status: exit_status::NOT_ACQUIRED, text }
             }
-            JobError::OtherKeyRunning { .. } => Self { status: exit_status::NOT_ACQUIRED, text: error.to_string() },
+            JobError::OtherKeyRunning { .. } | JobError::OtherWorkRunning { .. } => {
+                Self { status: exit_status::NOT_ACQUIRED, text: error.to_string() }
+            }
             JobError::NoLedger { job, .. } => Self::no_ledger(format!("job `{job}`"), "SELECT, INSERT, UPDATE"),
             JobError::OutdatedLedger { job, .. } => Self::unavailable(format!(
                 "job `{job}` has not run: the table `named_lock_ledger` needs an upgrade, which keeps all rows; as an \

@@ -48,10 +48,9 @@ pub enum NotRun {
     Skipped(String),
     /// The job has already succeeded for this period or key.
     Done(String),
-    /// The job was skipped, although it has not succeeded for the `--once-for` key and no other process is running the
-    /// job for that key. This variant is separate from `Skipped`, so that `--conflict-exit-code 0` can't make this
-    /// outcome look like a success.
-    KeyNotDone(Failure),
+    /// The job was skipped, although its work is not done and no other process is doing that work. This variant is
+    /// separate from `Skipped`, so that `--conflict-exit-code 0` can't make this outcome look like a success.
+    NotDone(Failure),
     /// The server is unreachable or read-only. Another attempt may succeed.
     Disconnected(Failure),
     /// Any other error. The run ends without another attempt.
@@ -207,6 +206,10 @@ impl Attempt<'_> {
             Err(_) if has_command_failed => Ok(()),
             Err(RunError::Work(failure)) => Err(failure),
             Err(RunError::Lock(error) | RunError::Job(JobError::Lock(error))) => Err(self.lock_failure(error)),
+            // A period that is given up counts as not due, because the next period has new attempts.
+            Err(RunError::Job(error @ JobError::GivenUp { key: None, .. })) => {
+                return Err(NotRun::Skipped(Failure::from(error).text));
+            }
             Err(RunError::Job(error)) => Err(error.into()),
             Ok(outcome) => {
                 let text = format!("job `{}` has {outcome}", job.name());
@@ -281,9 +284,9 @@ impl Attempt<'_> {
             return Ok(report(command_outcome, result, self.options));
         }
         Err(match result {
-            Err(failure) if failure.status == exit_status::NOT_ACQUIRED => match self.options.job.once_for {
-                Some(_) => NotRun::KeyNotDone(failure),
-                None => NotRun::Skipped(failure.text),
+            Err(failure) if failure.status == exit_status::NOT_ACQUIRED => match self.options.job.is_given() {
+                true => NotRun::NotDone(failure),
+                false => NotRun::Skipped(failure.text),
             },
             // A read-only server or a broken connection justifies another attempt, even if the server has recovered by
             // now.

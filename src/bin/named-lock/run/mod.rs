@@ -77,8 +77,8 @@ pub async fn run(options: &RunOptions) -> Result<u8, Failure> {
             Err(NotRun::Done(text)) => {
                 return skip(options.job.done_exit_code.unwrap_or(options.conflict_exit_code), text);
             }
-            Err(NotRun::KeyNotDone(failure)) if options.quiet => return Ok(failure.status),
-            Err(NotRun::KeyNotDone(failure) | NotRun::Refused(failure)) => return Err(failure),
+            Err(NotRun::NotDone(failure)) if options.quiet => return Ok(failure.status),
+            Err(NotRun::NotDone(failure) | NotRun::Refused(failure)) => return Err(failure),
             Err(NotRun::Disconnected(failure)) => failure,
         };
         wait.was_disconnected = connected.elapsed() > LONG_WAIT;

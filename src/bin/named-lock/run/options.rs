@@ -67,8 +67,8 @@ pub struct RunOptions {
     timeout: Option<Duration>,
 
     /// The exit status to use if the lock was not free in time, or the job is not due. A status of 0 also suppresses
-    /// the message that says why the command was skipped. If the command is skipped although its --once-for key has not
-    /// succeeded and is not running elsewhere, the status is always 75
+    /// the message that says why the command was skipped. The status is always 75 if a job is due and the lock's
+    /// holder is doing other work, or if a --once-for key has failed and may not be retried now
     #[arg(short = 'E', long, value_name = "STATUS", default_value_t = exit_status::NOT_ACQUIRED)]
     pub conflict_exit_code: u8,
 
