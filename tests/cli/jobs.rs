@@ -70,7 +70,8 @@ fn without_the_ledger_table_the_error_says_how_to_create_it() {
 
 #[test]
 fn a_given_up_period_or_key_is_listed_and_is_critical_despite_a_recent_success() {
-    for (once, alarm) in [("--once-per=100y", "its last run was given up"), ("--once-for=b", "key \"b\" was given up")]
+    for (once, alarm) in
+        [("--once-per=36500d", "its last run was given up"), ("--once-for=b", "key \"b\" was given up")]
     {
         let database = database();
         init(&database, &["--jobs"]);
@@ -127,7 +128,7 @@ fn jobs_run_and_are_listed_in_the_oracle_mode_of_mariadb() {
     let server = private_server();
     assert_eq!(finish(tool_at(server.url(), &["init", "--apply"])).status, 0);
     connect_to(&server).batch_execute("SET GLOBAL sql_mode = ORACLE").unwrap();
-    let ran = finish(tool_at(server.url(), &["run", "--once-per", "100y", "x", "true"]));
+    let ran = finish(tool_at(server.url(), &["run", "--once-per", "36500d", "x", "true"]));
     assert_eq!(ran.status, 0, "{}", ran.stderr);
     let listed = finish(tool_at(server.url(), &["jobs"]));
     assert!(listed.stdout.contains("succeeded"), "{listed:?}");

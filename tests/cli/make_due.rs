@@ -12,7 +12,7 @@ fn make_due(job: &Job, options: &str) -> String {
 #[test]
 fn only_the_period_or_the_given_key_runs_once_more() {
     let job = Job::new();
-    let lines = ["--once-per 100y", "--once-for a", "--once-for b --lock-per-key --per-database"];
+    let lines = ["--once-per 36500d", "--once-for a", "--once-for b --lock-per-key --per-database"];
     let run = |options: &str| job.start("run", &format!("{options} true")).status();
     assert_eq!(lines.map(run), [0, 0, 0]);
     for (options, statuses) in [("", [0, 75, 75]), ("--once-for a", [75, 0, 75]), ("--once-for b", [75, 75, 0])] {
@@ -35,11 +35,11 @@ fn a_key_that_was_given_up_gets_new_attempts() {
 #[test]
 fn a_run_in_progress_continues_and_the_job_is_due_afterwards() {
     let job = Job::new();
-    let mut running = job.start_running("--once-per 100y");
+    let mut running = job.start_running("--once-per 36500d");
     assert!(make_due(&job, "").contains("once its current run has ended"));
     running.close_input();
     assert_eq!(running.status(), 0);
-    job.assert_run("--once-per 100y echo again", 0, "again");
+    job.assert_run("--once-per 36500d echo again", 0, "again");
 }
 
 #[test]

@@ -87,7 +87,7 @@ fn a_slow_ping_does_not_postpone_the_next_ping() {
 #[test]
 fn a_run_with_no_wait_fails_if_a_backup_has_locked_its_table() {
     let job = Job::new();
-    for (mode, options) in [("READ", "--once-per 100y"), ("WRITE", "--once-for v1"), ("READ", "--fenced")] {
+    for (mode, options) in [("READ", "--once-per 36500d"), ("WRITE", "--once-for v1"), ("READ", "--fenced")] {
         let _backup = start_backup(&job.0, mode);
         assert_one_message(&job.assert_run(&format!("-n {options} echo ran"), 69, ""), "Lock wait timeout");
         assert_free(&job.0.name);

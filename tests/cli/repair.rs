@@ -31,9 +31,10 @@ fn the_advised_switch_to_calendar_dates_runs_nothing_twice_and_is_monitored() {
         ("1year", "%Y", "years", "2026-12-31", "2027-01-01"),
     ] {
         let job = Job::new();
-        let warning = job.assert_run(&format!("--once-per {period} echo ran"), 0, "ran");
-        assert_short(&warning);
-        assert_guide_says(&warning, &[&format!("`{format}` for {unit}"), "a new name", "`true`", "monitoring"]);
+        let refusal = job.assert_run(&format!("--once-per {period} echo ran"), 64, "");
+        assert_short(&refusal);
+        assert_guide_says(&refusal, &[&format!("`{format}` for {unit}"), "a new name", "`true`", "monitoring"]);
+        job.assert_run("--once-per 30d echo ran", 0, "ran");
         job.let_hours_pass(48);
         let new_name = format!("{}:calendar", job.0.name);
         let call = |arguments: &[&str]| finish(tool_at(&job.0.url, arguments));

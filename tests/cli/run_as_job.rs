@@ -118,7 +118,7 @@ fn keys_with_their_own_locks_run_in_parallel() {
 
 #[test]
 fn a_failure_is_retried_after_the_backoff_and_up_to_the_maximum() {
-    for (once, skipped) in [("--once-per 100y", 0), ("--once-for v1", 75)] {
+    for (once, skipped) in [("--once-per 36500d", 0), ("--once-for v1", 75)] {
         let job = Job::new();
         let line = format!("-E0 {once} --retry-backoff 1h --max-attempts 2 -c 'echo $NAMED_LOCK_ATTEMPT; exit 3'");
         assert_eq!(job.assert_run(&line, 3, "1"), "");
@@ -210,18 +210,20 @@ fn wrong_options_of_a_job_are_refused_before_the_server_is_queried() {
 
 #[test]
 fn a_job_that_is_blocked_by_a_shared_holder_uses_no_attempt() {
-    let (job, line) = (Job::new(), "--once-per 100y --max-attempts 1 printenv NAMED_LOCK_ATTEMPT");
+    let (job, line) = (Job::new(), "--once-per 36500d --max-attempts 1 printenv NAMED_LOCK_ATTEMPT");
     let mut reader = job.start_running("-s");
     for wait in ["-n", "-w 0.1"] {
         job.assert_run(&format!("{wait} {line}"), 75, "");
     }
     reader.finish();
     job.assert_run(line, 0, "1");
+    let _reader = job.start_running("-s");
+    assert_eq!(job.assert_run(&format!("-n -E0 {line}"), 0, ""), "");
 }
 
 #[test]
 fn done_exit_code_distinguishes_a_finished_job_from_a_failed_or_running_one() {
-    for once in ["--once-for v2", "--once-per 100y"] {
+    for once in ["--once-for v2", "--once-per 36500d"] {
         let (job, line) = (Job::new(), format!("{once} -w 0.1 --retry-backoff 1h --done-exit-code 0 echo ran"));
         job.assert_run(&format!("{once} false"), 1, "");
         job.assert_run(&line, 75, "");
@@ -234,16 +236,8 @@ fn done_exit_code_distinguishes_a_finished_job_from_a_failed_or_running_one() {
 }
 
 #[test]
-fn a_period_of_months_or_years_gets_a_warning() {
-    for period in ["1month", "5months", "1y"] {
-        assert_one_message(&Job::new().assert_run(&format!("--once-per {period} echo ran"), 0, "ran"), "the calendar");
-    }
-    assert_eq!(Job::new().assert_run("--once-per 30d echo ran", 0, "ran"), "");
-}
-
-#[test]
 fn a_job_runs_in_two_databases_at_once_if_its_lock_is_per_database() {
-    let (job, staging, options) = (Job::new(), Job::new(), "-n --once-per 100y --per-database");
+    let (job, staging, options) = (Job::new(), Job::new(), "-n --once-per 36500d --per-database");
     let mut running = job.start_running(options);
     job.assert_run(&format!("{options} echo ran"), 75, "");
     job.assert_run(&format!("{options} --url '{}' echo ran", staging.0.url), 0, "ran");

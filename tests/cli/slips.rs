@@ -37,6 +37,16 @@ fn other_units_keys_and_the_commands_arguments_may_resemble_the_unit_m() {
 }
 
 #[test]
+fn a_period_in_months_or_years_is_refused_but_the_same_length_in_other_units_is_not() {
+    for period in ["1month", "5months", "1y", "2yrs", "'1 year'", "1month2d", "100years"] {
+        assert_refused(&format!("run --once-per {period} $0 echo ran"), 64, "--once-for");
+    }
+    for period in ["30d", "2630016s", "365d6h"] {
+        assert_eq!(Job::new().assert_run(&format!("--once-per {period} echo ran"), 0, "ran"), "");
+    }
+}
+
+#[test]
 fn a_key_that_no_shell_has_expanded_is_refused() {
     for key in ["$(date +%F)", "day-$(date +%F)", "`date +%F`", "${VERSION}"] {
         assert_refused(&format!("run -E 0 --once-for '{key}' $0 echo ran"), 64, "no shell has expanded");

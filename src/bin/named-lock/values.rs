@@ -37,7 +37,7 @@ pub fn key(text: &str) -> Result<String, String> {
 /// Parses a duration, which is either a number of seconds, as in flock(1), or a time with units, such as `1m 30s`.
 /// Rejects the unit `M`, which is easily mistaken for minutes.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    if has_unit_m(text) {
+    if units(text).any(|unit| unit == "M") {
         return Err("`M` would mean months: write `m` for minutes, or `months`".to_owned());
     }
     match text.parse::<f64>() {
@@ -50,6 +50,20 @@ pub fn positive_duration(text: &str) -> Result<Duration, String> {
     Some(duration(text)?).filter(|time| !time.is_zero()).ok_or_else(|| "must be greater than zero".to_owned())
 }
 
-fn has_unit_m(text: &str) -> bool {
-    text.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M")
+/// Parses the length of a job's periods. Rejects months and years, because periods of their average length drift
+/// against the calendar, so a job that is called once a month would skip some months.
+pub fn period(text: &str) -> Result<Duration, String> {
+    let period = positive_duration(text)?;
+    if units(text).any(|unit| unit.starts_with("month") || unit.starts_with('y')) {
+        return Err(
+            "months and years have no fixed length: use the date as a key, as in `--once-for \"$(date +%Y-%m)\"`; \
+                    see docs/cli.md#calendar-dates in diesel-named-lock"
+                .to_owned(),
+        );
+    }
+    Ok(period)
+}
+
+fn units(text: &str) -> impl Iterator<Item = &str> {
+    text.split(|c: char| !c.is_alphabetic())
 }

@@ -8,33 +8,28 @@ use diesel_named_lock::{
     LockName,
     nonblocking::job::{JobRun, JobState, SingletonJob},
 };
-use humantime::{format_duration, format_rfc3339_seconds};
+use humantime::format_rfc3339_seconds;
 
 use super::{attempt::NotRun, command::Variables};
 use crate::{
     exit_status,
     failure::Failure,
-    output::print_stderr,
-    values::{duration, key, positive_duration},
+    values::{duration, key, period, positive_duration},
 };
 
 /// The longest backoff, as a multiple of `--retry-backoff`. This factor allows the backoff to double five times.
 const MAX_BACKOFF_FACTOR: u32 = 32;
-
-// The lengths of a day, a month and a year in seconds, as humantime defines these units.
-const DAY: u64 = 24 * 60 * 60;
-const MONTH: u64 = DAY * 3044 / 100;
-const YEAR: u64 = DAY * 36525 / 100;
 
 #[derive(Args)]
 #[command(next_help_heading = "Job (needs `named-lock init --apply`)")]
 #[group(conflicts_with = "several")]
 pub struct JobOptions {
     /// Skip the command if it has already succeeded in the current period, on any host. TIME is the length of a
-    /// period. Periods follow the server's clock, in UTC. Give each schedule its own lock name. If an hourly job and a
-    /// daily job shared a name, an hourly run would also count as the daily run. If the lock is busy, the call may take
-    /// up to 12 seconds longer than -n or -w allows, in case the holder is just starting the same period
-    #[arg(long, value_name = "TIME", value_parser = positive_duration, group = "job")]
+    /// period. Periods follow the server's clock, in UTC. For months or years, give the date to --once-for instead.
+    /// Give each schedule its own lock name. If an hourly and a daily job share a name, the daily job exits with 69.
+    /// If the lock is busy, the call may take up to 12 seconds longer than -n or -w allows, in case the holder is
+    /// just starting the same period
+    #[arg(long, value_name = "TIME", value_parser = period, group = "job")]
     once_per: Option<Duration>,
 
     /// Shift the start of each period by this time. For example, --once-per 1d --offset 2h makes periods begin at
@@ -100,14 +95,6 @@ impl JobOptions {
             job = job.allow_read_only();
         }
         job.check().map_err(Failure::usage)?;
-        if let Some(period) = self.once_per.filter(|period| is_months_or_years(*period)) {
-            print_stderr(format!(
-                "warning: --once-per {} is {:.2} days, and does not follow the calendar; to switch to calendar dates \
-                 without an extra run, see docs/cli.md#calendar-dates in diesel-named-lock",
-                format_duration(period),
-                period.as_secs_f64() / DAY as f64
-            ));
-        }
         Ok(Some(job))
     }
 
@@ -134,13 +121,6 @@ impl JobOptions {
             }
         })
     }
-}
-
-/// Returns whether `period` was probably written in months or years. Returns `false` for a whole number of days,
-/// because the user may have written that period in days.
-fn is_months_or_years(period: Duration) -> bool {
-    let is_multiple_of = |unit| period.as_nanos().is_multiple_of(Duration::from_secs(unit).as_nanos());
-    (is_multiple_of(MONTH) || is_multiple_of(YEAR)) && !is_multiple_of(DAY)
 }
 
 /// Returns the environment variables that give the command information about a job's run. If `run` is `None`, all of
