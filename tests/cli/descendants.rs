@@ -178,7 +178,7 @@ fn kill_9_of_the_process_group_stops_descendants_in_other_groups_before_the_rele
     kill_process_group(group, Signal::KILL).unwrap();
     program.stdout.wait_for("step cleans up");
     assert_still_held(&name);
-    program.finish();
+    assert_eq!(program.finish().status, 128 + 9);
     assert_free_soon(&name);
 }
 
@@ -276,8 +276,8 @@ fn a_step_in_another_session_is_stopped_before_the_release_after_a_signal_to_the
         assert_still_held(&name);
         // The first line of input ends `su`, and the second ends the cleanup of `./step`.
         terminal.type_in("\n\n");
-        program.status();
-        assert!(!is_running(step), "{}", program.stdout);
+        let status = 128 + if is_ctrl_c { 2 } else { 15 };
+        assert_eq!((program.status(), is_running(step)), (status, false), "{}", program.stdout);
     }
 }
 
@@ -310,21 +310,33 @@ fn a_background_process_keeps_running_after_the_command_succeeds() {
 #[test]
 fn the_workers_of_a_failed_script_are_stopped_before_the_release() {
     let worker = "exec 3<&0; ./step <&3 & read line";
-    for (wrapper, script, status) in [
+    let runs = [
         ("env", format!("{worker}; exit 3"), 3),
         ("setsid", format!("set -e; {worker}; false; wait"), 1),
         ("env", format!("sh -c '{worker}; kill -9 $$'; exit"), 128 + 9),
-    ] {
+    ];
+    let runs = runs.map(|(wrapper, script, status)| {
         let name = unique_name("failed");
-        let command = tool(&["run", &name, "--grace", "1h", wrapper, "sh", "-c", &script]);
-        let (mut terminal, mut program) = Terminal::start(&command);
+        let (mut terminal, program) = Terminal::start(&tool(&["run", &name, wrapper, "sh", "-c", &script]));
         let step = pid(&program, "step");
-        terminal.type_in("\n");
+        let next_holder = Program::start(&mut tool(&["run", &name, "test", "!", "-e", &format!("/proc/{step}")]));
+        // The first line of input makes the script fail, and the second ends the cleanup of `./step`.
+        terminal.type_in("\n\n");
+        (terminal, program, next_holder, status)
+    });
+    for (_terminal, mut program, mut next_holder, status) in runs {
         program.stdout.wait_for("step cleans up");
-        assert_still_held(&name);
-        terminal.type_in("\n");
-        assert_eq!((program.status(), is_running(step)), (status, false), "{script}");
+        assert_eq!((program.status(), next_holder.status()), (status, 0), "{}", program.stdout);
     }
+}
+
+#[test]
+fn an_alert_that_a_failed_script_sends_in_the_background_is_delivered_under_the_lock() {
+    let name = unique_name("mailer");
+    let script = "trap '(sleep 2; named-lock holder $0) &' EXIT; exit 3";
+    let ended = finish(tool(&["run", &name, "--grace", "1h", "sh", "-c", script, &name]));
+    assert_eq!((ended.status, &*ended.stderr), (3, ""));
+    assert!(ended.stdout.starts_with("connection "), "{ended:?}");
 }
 
 #[test]
@@ -346,7 +358,7 @@ fn the_command_and_its_step_die_if_the_launcher_and_the_supervisor_are_both_kill
     let [supervisor, job, step] = ["supervisor", "job", "step"].map(|label| pid(&program, label));
     wait_until_asleep(supervisor);
     program.signal(Signal::KILL);
-    program.status();
+    assert_eq!(program.status(), 128 + 9);
     kill_process(supervisor, Signal::KILL).unwrap();
     wait_until("the command to die", || !is_running(job) && !is_running(step));
 }

@@ -8,6 +8,7 @@ use testkit::{common::*, program::Program};
 use crate::{
     descendants::{is_running, pid},
     fixture::*,
+    terminal::Terminal,
 };
 
 /// A run that leads its own process group, and whose command is or starts the script `./listener`.
@@ -61,6 +62,21 @@ fn a_signal_to_the_group_arrives_once_and_so_does_a_later_one_to_the_launcher() 
             kill_process(run.launcher, signal).unwrap();
             run.assert_received(run.launcher, name, 2);
         }
+    }
+}
+
+/// With `setsid`, the command is out of the terminal's reach, and depends on `named-lock` for the signal.
+#[test]
+fn ctrl_c_arrives_once() {
+    for wrapper in ["env", "setsid"] {
+        let (mut terminal, program) = Terminal::start(&tool(&["run", &unique_name("typed"), wrapper, "./listener"]));
+        pid(&program, "command");
+        let run = Run { program, launcher: terminal.foreground_group() };
+        for times in 1..=3 {
+            terminal.type_in("\x03");
+            run.assert_received(run.launcher, "INT", times);
+        }
+        terminal.type_in("\x04");
     }
 }
 
@@ -126,4 +142,17 @@ fn sigterm_is_forwarded_after_max_time_has_expired() {
     run.assert_received(run.launcher, "TERM", 1);
     kill_process(run.launcher, Signal::TERM).unwrap();
     run.assert_received(run.launcher, "TERM", 2);
+}
+
+/// The flood lasts until the run has ended, so the test fails if the run waits for the end of the flood.
+#[test]
+fn a_flood_of_signals_does_not_keep_the_run_from_ending() {
+    let script = r#"trap "echo got WINCH" WINCH; echo "command=$$;"; for _ in $(seq 2400); do sleep 0.1; done"#;
+    let mut run = Run::start("", &format!("-c '{script}'"));
+    // The sender never sleeps, which makes `named-lock` wait the longest for each signal.
+    let flood = "while [ $SECONDS -lt 120 ] && kill -WINCH $0; do :; done";
+    let _sender = Program::start(shell(flood).arg(run.launcher.to_string()));
+    wait_until("the flood to arrive", || run.count("got WINCH") >= 10);
+    kill_process(run.launcher, Signal::TERM).unwrap();
+    assert_eq!(run.program.status(), 128 + 15);
 }

@@ -230,22 +230,6 @@ fn a_waiting_run_shows_the_holder_on_a_terminal() {
     program.stdout.wait_for("my turn");
 }
 
-/// The terminal delivers Ctrl-C directly to the command, so `named-lock` must not forward the signal. In this test,
-/// `setsid` detaches the command from the terminal, so a SIGINT could only come from `named-lock`.
-#[test]
-fn a_signal_typed_at_the_terminal_is_not_sent_to_the_command_twice() {
-    let name = unique_name("typed");
-    let (mut terminal, mut program) = Terminal::start(&run(&name, &["setsid", "sh", "-c", REPORT_SIGNAL]));
-    program.stdout.wait_for("ready");
-    terminal.type_in("\u{3}");
-    // The terminal echoes `^C` only after it has sent the signal.
-    program.stdout.wait_for("^C");
-    program.signal(Signal::TERM);
-    program.stdout.wait_for("got ");
-    assert_eq!(program.status(), 7);
-    assert!(program.stdout.to_string().contains("got TERM"), "{}", program.stdout);
-}
-
 #[test]
 fn a_lost_lock_terminates_the_command_and_exits_with_76() {
     let name = unique_name("lost");

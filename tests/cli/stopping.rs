@@ -1,7 +1,7 @@
 //! Tests that a command under `named-lock run` reacts to signals as it would without the wrapper. Also tests what
 //! happens to the processes that the command leaves behind.
 
-use rustix::process::{Pid, Signal, getpgid, kill_process, kill_process_group, test_kill_process};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group, test_kill_process};
 use testkit::{common::*, program::Program};
 
 use crate::{
@@ -95,11 +95,17 @@ fn leftover_processes_are_killed_after_the_grace_period() {
 
 /// Starts a job on its own terminal, and waits until `script` is ready. Also returns the run's process group.
 fn start_job(job: &Job, script: &str) -> (Terminal, Program, Pid) {
+    start_job_with(job, "env", script)
+}
+
+/// Like [`start_job`], but the program `wrapper` starts the script.
+fn start_job_with(job: &Job, wrapper: &str, script: &str) -> (Terminal, Program, Pid) {
     let mut command =
-        tool_at(&job.0.url, &["run", &job.0.name, "--once-per", "36500d", "--grace", "0.1", "bash", "-c"]);
+        tool_at(&job.0.url, &["run", &job.0.name, "--once-per", "36500d", "--grace", "0.1", wrapper, "bash", "-c"]);
     let (terminal, program) =
-        Terminal::start(command.arg(format!("{script}; echo \"job=$$;\"; until read -t 0.05; do :; done")));
-    let group = getpgid(Some(pid(&program, "job"))).unwrap();
+        Terminal::start(command.arg(format!("{script}; echo ready; until read -t 0.05; do :; done")));
+    program.stdout.wait_for("ready");
+    let group = terminal.foreground_group();
     (terminal, program, group)
 }
 
@@ -123,22 +129,66 @@ fn a_job_that_was_told_to_stop_is_retried_even_if_it_exits_with_0() {
     job.assert_run("--once-per 36500d printenv NAMED_LOCK_ATTEMPT", 0, "5");
 }
 
+/// A trap that ends the script with 0, but only after the time in which a signal could pass for a reload.
+const SLOW_TRAP: &str = "trap 'sleep 2; exit 0' HUP INT QUIT";
+
 #[test]
-fn a_job_that_continues_after_sighup_or_sigusr1_succeeds() {
+fn a_job_is_retried_after_a_signal_from_its_terminal_or_to_its_group_however_long_its_trap_takes() {
+    type Stop = fn(&mut Terminal, Pid);
+    let stops: [(Stop, i32); 4] = [
+        (|terminal, _| terminal.type_in("\x03"), 128 + 2),
+        (|terminal, _| terminal.type_in("\x1c"), 128 + 3),
+        (|_, group| kill_process_group(group, Signal::HUP).unwrap(), 128 + 1),
+        (|_, group| kill_process_group(group, Signal::QUIT).unwrap(), 128 + 3),
+    ];
+    // With `setsid`, the command leaves the process group, as it does under timeout(1).
+    let runs = ["env", "setsid"].map(|wrapper| {
+        stops.map(|(stop, status)| {
+            let job = Job::new();
+            let (mut terminal, program, group) = start_job_with(&job, wrapper, SLOW_TRAP);
+            stop(&mut terminal, group);
+            (job, terminal, program, status)
+        })
+    });
+    for (job, _terminal, mut program, status) in runs.into_iter().flatten() {
+        assert_eq!(program.status(), status, "{}", program.stdout);
+        job.assert_run("--once-per 36500d printenv NAMED_LOCK_ATTEMPT", 0, "2");
+    }
+}
+
+/// The kernel sends SIGHUP only to the leader of the terminal's session. That is `named-lock` here, and under `ssh -t`.
+#[test]
+fn a_job_whose_terminal_hangs_up_is_retried_however_long_its_trap_takes() {
     let job = Job::new();
-    let (_terminal, mut program, launcher) = start_job(&job, "trap : USR1; trap 'sleep 2; exit 0' HUP");
-    [Signal::USR1, Signal::HUP].into_iter().for_each(|signal| kill_process(launcher, signal).unwrap());
-    assert_eq!(program.status(), 0, "{}", program.stdout);
-    job.assert_run("--once-per 36500d echo ran", 75, "");
+    let script = format!("{SLOW_TRAP}; echo ready; for _ in {{1..2400}}; do sleep 0.1; done");
+    let command = tool_at(&job.0.url, &["run", &job.0.name, "--once-for", "k", "bash", "-c", &script]);
+    assert_eq!(Terminal::hang_up_after("ready", &command).status(), 128 + 1);
+    job.assert_run("--once-for k printenv NAMED_LOCK_ATTEMPT", 0, "2");
 }
 
 #[test]
-fn a_job_that_continues_after_sigquit_or_ctrl_c_succeeds() {
-    let jobs = [Job::new(), Job::new()];
-    let mut runs = jobs.each_ref().map(|job| start_job(job, "trap 'sleep 2; exit 0' INT QUIT"));
-    kill_process(runs[0].2, Signal::QUIT).unwrap();
-    runs[1].0.type_in("\x03");
-    assert_eq!(runs.each_mut().map(|(_, program, _)| program.status()), [0, 0]);
+fn a_job_that_continues_after_sighup_sigquit_or_sigusr1_to_the_program_alone_succeeds() {
+    let runs = [Signal::HUP, Signal::QUIT].map(|signal| {
+        let job = Job::new();
+        let (terminal, program, launcher) = start_job(&job, &format!("trap : USR1; {SLOW_TRAP}"));
+        [Signal::USR1, signal].into_iter().for_each(|signal| kill_process(launcher, signal).unwrap());
+        (job, terminal, program)
+    });
+    for (job, _terminal, mut program) in runs {
+        assert_eq!(program.status(), 0, "{}", program.stdout);
+        job.assert_run("--once-per 36500d echo ran", 75, "");
+    }
+}
+
+#[test]
+fn sigurg_from_another_process_does_not_stop_a_job() {
+    let job = Job::new();
+    let script = r#"trap 'exit 0' VTALRM; echo "supervisor=$PPID;""#;
+    let (_terminal, mut program, launcher) = start_job(&job, script);
+    [launcher, pid(&program, "supervisor")].into_iter().for_each(|to| kill_process(to, Signal::URG).unwrap());
+    // This signal takes the same route, so the job ends only after SIGURG has arrived.
+    kill_process(launcher, Signal::VTALARM).unwrap();
+    assert_eq!(program.status(), 0, "{}", program.stdout);
 }
 
 #[test]

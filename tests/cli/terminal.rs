@@ -2,14 +2,15 @@
 
 use std::{
     fs::File,
-    io::{self, Write},
+    io::{self, BufRead, BufReader, Write},
     os::fd::OwnedFd,
-    process::Command,
+    process::{Child, Command},
 };
 
 use rustix::{
+    process::Pid,
     pty::{OpenptFlags, grantpt, ioctl_tiocgptpeer, openpt, unlockpt},
-    termios::{LocalModes, Winsize, tcgetattr, tcsetwinsize},
+    termios::{LocalModes, Winsize, tcgetattr, tcgetpgrp, tcsetwinsize},
 };
 use testkit::program::Program;
 
@@ -23,6 +24,19 @@ impl Terminal {
     }
 
     pub fn start_sized(command: &Command, lines: u16, columns: u16) -> (Self, Program) {
+        let (terminal, process) = Self::spawn(command, lines, columns);
+        let screen = terminal.0.try_clone().expect("one more descriptor");
+        (terminal, Program::new(process, screen, io::empty()))
+    }
+
+    /// Starts `command` with a new controlling terminal, and closes that terminal once it shows the line `line`.
+    pub fn hang_up_after(line: &str, command: &Command) -> Program {
+        let (terminal, process) = Self::spawn(command, 24, 80);
+        assert!(BufReader::new(terminal.0).lines().map_while(Result::ok).any(|shown| shown == line));
+        Program::new(process, io::empty(), io::empty())
+    }
+
+    fn spawn(command: &Command, lines: u16, columns: u16) -> (Self, Child) {
         let (ours, theirs) = pair().expect("a pseudo-terminal");
         let terminal = Self(ours);
         terminal.resize(lines, columns);
@@ -32,9 +46,12 @@ impl Terminal {
         on_terminal.envs(command.get_envs().filter_map(|(name, value)| Some((name, value?))));
         on_terminal.current_dir(command.get_current_dir().unwrap_or(".".as_ref()));
         on_terminal.stdin(stream()).stdout(stream()).stderr(stream());
-        let process = on_terminal.spawn().expect("setsid, of util-linux");
-        let screen = terminal.0.try_clone().expect("one more descriptor");
-        (terminal, Program::new(process, screen, io::empty()))
+        (terminal, on_terminal.spawn().expect("setsid, of util-linux"))
+    }
+
+    /// Returns the process group that receives the terminal's signals, such as the SIGINT of Ctrl-C.
+    pub fn foreground_group(&self) -> Pid {
+        tcgetpgrp(&self.0).expect("a terminal")
     }
 
     /// Changes the size of the terminal. The program that runs on the terminal is notified of the change.

@@ -54,3 +54,45 @@ impl Deliveries {
         counts
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::advance;
+
+    use super::{Route::*, *};
+
+    /// Returns whether each of the arrivals of SIGTERM on `routes` is forwarded.
+    fn forwarded<const N: usize>(deliveries: &mut Deliveries, routes: [Route; N]) -> [bool; N] {
+        routes.map(|route| deliveries.must_forward(Signal::TERM, route))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn each_signal_is_forwarded_once_even_if_it_takes_both_routes() {
+        let routes = [Launcher, Direct, Direct, Launcher, Launcher, Launcher];
+        assert_eq!(forwarded(&mut Deliveries::default(), routes), [true, false, true, false, true, true]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_the_signal_that_the_command_has_received_is_withheld() {
+        let mut deliveries = Deliveries::default();
+        deliveries.record(Signal::TERM);
+        assert!(deliveries.must_forward(Signal::HUP, Launcher));
+        assert_eq!(forwarded(&mut deliveries, [Launcher, Direct, Launcher]), [false, false, true]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_much_later_signal_on_the_other_route_is_not_a_duplicate() {
+        let mut deliveries = Deliveries::default();
+        assert_eq!(forwarded(&mut deliveries, [Launcher]), [true]);
+        advance(MEMORY).await;
+        assert_eq!(forwarded(&mut deliveries, [Direct]), [true]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_delivery_that_was_forgotten_withholds_no_signal() {
+        let mut deliveries = Deliveries::default();
+        deliveries.record(Signal::TERM);
+        deliveries.forget(Signal::TERM);
+        assert_eq!(forwarded(&mut deliveries, [Launcher]), [true]);
+    }
+}

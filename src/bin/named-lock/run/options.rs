@@ -105,8 +105,9 @@ pub struct RunOptions {
     pub max_time: Option<Duration>,
 
     /// The time between SIGTERM and SIGKILL. It applies when --max-time expires and when the lock is lost. It also
-    /// applies to processes that a stopped or failed command leaves running. After a lost lock, the time is shortened
-    /// if necessary, so that SIGKILL is sent within --idle-limit
+    /// applies to processes that a stopped or failed command leaves running. Those of a failed command first get half
+    /// of this time to end by themselves. After a lost lock, the time is shortened if necessary, so that SIGKILL is
+    /// sent within --idle-limit
     #[arg(long, value_name = "TIME", value_parser = duration, default_value = "10s")]
     pub grace: Duration,
 

@@ -24,7 +24,7 @@ use super::processes::{descends_from, process};
 use crate::exit_status;
 
 /// The signal with which the launcher process reports Ctrl-C to the supervisor process. Processes ignore SIGURG by
-/// default.
+/// default, and so does the supervisor if any other process sends it.
 pub const KEYBOARD_INTERRUPT: Signal = Signal::URG;
 
 /// The launcher reports a signal that the command or a descendant has sent as another signal, because a signal can't
@@ -59,6 +59,10 @@ const SENDER_WORK: Duration = Duration::from_millis(20);
 /// If an unknown sender repeats a signal of the command within this time, we assume that it was one of its children.
 const ECHO_TIME: Duration = Duration::from_secs(1);
 
+/// How often a sender's signal may wait in the queue. Further repetitions are dropped, as the kernel drops a signal
+/// that is already pending. Without a limit, a flood of one signal would delay all other signals indefinitely.
+const MAX_BACKLOG: usize = 4;
+
 /// How a signal has reached this process.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Route {
@@ -75,8 +79,8 @@ pub enum Event {
     /// A signal that is passed on to the command, but is not a request to stop. That includes any signal that the
     /// command or a descendant has sent, as a script does when it cleans up with `kill 0`.
     Forward(Signal),
-    /// The terminal has sent SIGINT or SIGQUIT, which the command has received directly. We don't forward the signal,
-    /// because many programs skip their cleanup if they receive it twice.
+    /// The terminal has sent SIGINT or SIGQUIT. We forward the signal only to a command that has left its process
+    /// group, because many programs skip their cleanup if they receive it twice.
     KeyboardInterrupt(Signal),
 }
 
@@ -107,7 +111,7 @@ impl Signals {
     pub fn catch() -> io::Result<Self> {
         let is_wanted = not_ignored();
         let caught = passed_on().filter(is_wanted);
-        let signals = SignalsInfo::new(caught.chain([Signal::CHILD, KEYBOARD_INTERRUPT]).map(Signal::as_raw))?;
+        let signals = SignalsInfo::new(caught.chain([Signal::CHILD]).map(Signal::as_raw))?;
         for (signal, received) in RECEIVED.iter().filter(|(signal, _)| is_wanted(signal)) {
             signal_hook::flag::register(signal.as_raw(), received.clone())?;
         }
@@ -117,13 +121,21 @@ impl Signals {
     /// Like [`Self::catch`], but also catches the signals that only the launcher sends.
     pub fn catch_in_supervisor() -> io::Result<Self> {
         let signals = Self::catch()?;
-        SUBSTITUTES.iter().try_for_each(|(_, substitute)| signals.0.add_signal(substitute.as_raw()))?;
+        let mut reports = SUBSTITUTES.iter().map(|(_, substitute)| substitute).chain([&KEYBOARD_INTERRUPT]);
+        reports.try_for_each(|signal| signals.0.add_signal(signal.as_raw()))?;
         Ok(signals)
     }
 
     /// Returns a handle with which another thread can end [`Self::for_each`].
     pub fn handle(&self) -> Handle {
         self.0.handle()
+    }
+
+    /// Returns whether a signal that asks this process to stop has arrived since the last call. `launcher` is the
+    /// launcher's id if this process is a supervisor.
+    pub fn has_stop_request(&mut self, launcher: Option<Pid>) -> bool {
+        let mut events = self.0.pending().filter_map(|origin| event(&origin, route(&origin, launcher), false));
+        events.any(|event| matches!(event, Event::Terminate(_) | Event::KeyboardInterrupt(_)))
     }
 
     /// Blocks, and calls `handle` for each event. `launcher` is the launcher's id if this process is a supervisor.
@@ -134,18 +146,16 @@ impl Signals {
     pub fn for_each(mut self, launcher: Option<Pid>, supervisor: Pid, mut handle: impl FnMut(Event, Route)) {
         let (mut queue, mut command) = (VecDeque::new(), CommandSignals { supervisor, last: None });
         while !self.0.is_closed() {
-            queue.extend(self.0.wait());
-            while let Some(origin) = queue.pop_front() {
-                let (route, is_from_command) = match sender(&origin) {
-                    None => (Route::Direct, false),
-                    sender if sender == launcher => (Route::Launcher, false),
-                    Some(sender) => {
-                        // Identify the sender first, because it may end during the wait.
-                        let is_from_command = command.has_sent(origin.signal, sender);
-                        self.drop_repetition(&mut queue, origin.signal, sender);
-                        (Route::Direct, is_from_command)
-                    }
-                };
+            if queue.is_empty() {
+                enqueue(&mut queue, self.0.wait());
+            }
+            if let Some(origin) = queue.pop_front() {
+                let (route, mut is_from_command) = (route(&origin, launcher), false);
+                if let (Route::Direct, Some(sender)) = (route, sender(&origin)) {
+                    // Identify the sender first, because it may end during the wait.
+                    is_from_command = command.has_sent(origin.signal, sender);
+                    self.drop_repetition(&mut queue, origin.signal, sender);
+                }
                 if let Some(event) = event(&origin, route, is_from_command) {
                     handle(event, route);
                 }
@@ -157,10 +167,20 @@ impl Signals {
     /// that process has finished, removes one repetition of its `signal` from the queue.
     fn drop_repetition(&mut self, queue: &mut VecDeque<Origin>, signal: i32, from: Pid) {
         let has_finished = wait_for_sender(from);
-        queue.extend(self.0.pending());
+        enqueue(queue, self.0.pending());
         let is_repetition = |other: &Origin| (other.signal, sender(other)) == (signal, Some(from));
         if has_finished && let Some(index) = queue.iter().position(is_repetition) {
             queue.remove(index);
+        }
+    }
+}
+
+/// Appends `arrivals` to `queue`, except for the signals that exceed [`MAX_BACKLOG`].
+fn enqueue(queue: &mut VecDeque<Origin>, arrivals: impl Iterator<Item = Origin>) {
+    for origin in arrivals {
+        let alike = queue.iter().filter(|queued| (queued.signal, sender(queued)) == (origin.signal, sender(&origin)));
+        if alike.count() < MAX_BACKLOG {
+            queue.push_back(origin);
         }
     }
 }
@@ -191,6 +211,10 @@ fn sender(origin: &Origin) -> Option<Pid> {
     Pid::from_raw(origin.process.as_ref().filter(|_| matches!(origin.cause, Cause::Sent(_)))?.pid)
 }
 
+fn route(origin: &Origin, launcher: Option<Pid>) -> Route {
+    if launcher.is_some() && sender(origin) == launcher { Route::Launcher } else { Route::Direct }
+}
+
 /// Waits until `sender` sleeps or has ended, which shows that it has sent all of its signals. Returns `false` if the
 /// sender keeps working instead.
 fn wait_for_sender(sender: Pid) -> bool {
@@ -200,7 +224,9 @@ fn wait_for_sender(sender: Pid) -> bool {
         if used >= SENDER_WORK || start.elapsed() >= SENDER_LIMIT {
             return false;
         }
-        thread::sleep(SENDER_POLL);
+        // `sleep` restarts after each signal with the time that remains, to which Linux adds the timer's slack. So it
+        // would never end during a flood of signals.
+        thread::park_timeout(SENDER_POLL);
     }
     true
 }
@@ -213,16 +239,6 @@ pub fn substitute(signal: Signal) -> Signal {
 /// Returns the signals that the program passes on to the command.
 pub fn passed_on() -> impl Iterator<Item = Signal> {
     TERMINATING.iter().chain(FORWARDED).copied()
-}
-
-/// Returns a flag that becomes true when this process next receives a signal that asks it to stop.
-pub fn stop_flag() -> Arc<AtomicBool> {
-    let flag = Arc::<AtomicBool>::default();
-    for signal in TERMINATING.into_iter().filter(not_ignored()).chain([KEYBOARD_INTERRUPT]) {
-        // Registration fails only for signals that can't be caught, and all of these signals can be caught.
-        let _ = signal_hook::flag::register(signal.as_raw(), flag.clone());
-    }
-    flag
 }
 
 /// Prevents job control signals, such as the SIGTSTP of Ctrl-Z, from suspending this process. Catches the signals
@@ -260,8 +276,8 @@ fn event(origin: &Origin, route: Route, is_from_command: bool) -> Option<Event> 
     Some(match (signal, origin.cause) {
         (Signal::CHILD, _) => Event::Child,
         (Signal::INT | Signal::QUIT, Cause::Kernel) => Event::KeyboardInterrupt(signal),
-        (KEYBOARD_INTERRUPT, _) => Event::KeyboardInterrupt(Signal::INT),
-        (Signal::WINCH, Cause::Kernel) => return None,
+        (KEYBOARD_INTERRUPT, _) if route == Route::Launcher => Event::KeyboardInterrupt(Signal::INT),
+        (KEYBOARD_INTERRUPT, _) | (Signal::WINCH, Cause::Kernel) => return None,
         _ if is_from_command => Event::Forward(signal),
         _ => Event::from_process(signal),
     })

@@ -1,7 +1,7 @@
 //! Runs the command, and forwards signals to it. Also decides when the command's work has ended, at which point the
 //! lock may be released.
 
-use std::{pin::pin, thread, time::Duration};
+use std::{fs::File, io::IsTerminal, pin::pin, thread, time::Duration};
 
 use rustix::process::{
     Pid, Signal, WaitId, WaitIdOptions, WaitOptions, WaitStatus, getpid, kill_process, wait, waitid,
@@ -46,9 +46,11 @@ pub async fn supervise(
     witness: Witness,
     lost: impl Future<Output = Instant>,
 ) -> Result<u8, Failure> {
-    let (sender, mut events) = mpsc::unbounded_channel();
-    let receive =
-        move |signals: Signals| signals.for_each(launcher(), getpid(), |event, route| _ = sender.send((event, route)));
+    // The channel is bounded, so that a flood of signals can't build up a backlog in front of a request to stop.
+    let (sender, mut events) = mpsc::channel(16);
+    let receive = move |signals: Signals| {
+        signals.for_each(launcher(), getpid(), |event, route| _ = sender.blocking_send((event, route)));
+    };
     Signals::catch_in_supervisor()
         .and_then(|signals| thread::Builder::new().name("signals".into()).spawn(move || receive(signals)))
         .map_err(|error| Failure::unavailable(format!("signals can't be handled: {error}")))?;
@@ -80,6 +82,8 @@ struct SupervisedCommand<'a> {
     command: Pid,
     /// The process group in which the command and the witness start, or `None` if the system does not reveal it.
     group: Option<i32>,
+    /// The terminal that the run was started on, if any.
+    terminal: Option<File>,
     witness: Witness,
     /// Whether the witness reports the signals to `group`.
     is_witnessed: bool,
@@ -103,7 +107,7 @@ struct SupervisedCommand<'a> {
 impl<'a> SupervisedCommand<'a> {
     async fn start(options: &'a RunOptions, variables: &Variables, mut witness: Witness) -> Result<Self, Failure> {
         let (descendants, words) = (Descendants::in_this_session(), options.command());
-        let group = process(getpid()).map(|own| own.group);
+        let (group, terminal) = (process(getpid()).map(|own| own.group), File::open("/dev/tty").ok());
         // Wait until the witness has set its traps, and discard its reports, because the command has missed those
         // signals. Do this last, because a signal between this line and the command's fork is not forwarded.
         witness.catch_up().await;
@@ -115,12 +119,13 @@ impl<'a> SupervisedCommand<'a> {
             is_witnessed: group.and(witness.pid()).is_some(),
             witness,
             group,
+            terminal,
             deliveries: Deliveries::default(),
             descendants,
             leftovers: Leftovers::new(options.grace),
             is_aborted: false,
             ended: None,
-            stop_requests: StopRequests::default(),
+            stop_requests: StopRequests::new(options.job.is_given()),
             sessions_recorded_for: None,
             has_timed_out: false,
             time_out_at: options.max_time.and_then(|limit| Instant::now().checked_add(limit)),
@@ -157,13 +162,23 @@ impl<'a> SupervisedCommand<'a> {
             if status.exited() {
                 self.descendants.record_sessions_after_failure(self.command);
             }
-            // After any other end, the remaining processes may be unfinished work, so end them. If Ctrl-C was the
-            // only signal, those processes have also received Ctrl-C and may be cleaning up. In that case, give them
-            // `--grace` before sending SIGTERM.
-            let may_signal = !self.stop_requests.are_only_from_terminal() || at.elapsed() >= self.options.grace;
-            self.leftovers.send_due_signals(&self.descendants, may_signal)
+            // After any other end, the remaining processes may be unfinished work, so end them.
+            self.leftovers.send_due_signals(&self.descendants, at.elapsed() >= self.leftovers_delay())
         };
         is_over.then(|| exit_status::from_wait_status(status))
+    }
+
+    /// Returns how long the processes that the command has left running may take to end without a signal.
+    fn leftovers_delay(&self) -> Duration {
+        if self.has_exited_by_itself() {
+            // The command has failed, and may have started a process that reports the failure, such as a mailer.
+            self.options.grace / 2
+        } else if self.stop_requests.are_only_from_terminal() {
+            // The processes have also received Ctrl-C, and may be cleaning up.
+            self.options.grace
+        } else {
+            Duration::ZERO
+        }
     }
 
     /// Returns whether the command exited by itself, as opposed to being stopped or killed.
@@ -173,7 +188,7 @@ impl<'a> SupervisedCommand<'a> {
 
     /// Returns the signal that has stopped the command. The run is then unfinished, and its leftovers must be ended.
     fn stopped_by(&self) -> Option<Signal> {
-        self.ended.and_then(|(status, end)| self.stop_requests.stopped_by(status, end))
+        self.ended.and_then(|(status, end)| self.stop_requests.stopped_by(status.exit_status() == Some(0), end))
     }
 
     /// Reaps the orphans that have ended, but not the command. Returns `None` while the command is running.
@@ -242,25 +257,43 @@ impl<'a> SupervisedCommand<'a> {
             return;
         }
         self.witness.catch_up().await.into_iter().for_each(|signal| self.on_group_signal(signal));
-        self.stop_requests.record(event);
-        self.record_sessions(event);
-        if let (Event::Terminate(signal) | Event::Forward(signal), Some(command)) = (event, self.running_pid()) {
-            if self.deliveries.must_forward(signal, route) {
-                let _ = kill_process(command, signal);
-            }
-        } else {
-            // The launcher has reported Ctrl-C, and will not pass on the signal itself.
-            [Signal::INT, Signal::QUIT].into_iter().for_each(|signal| self.deliveries.forget(signal));
+        // A hangup concerns the whole group, although the kernel signals only the leader of the terminal's session.
+        // After a hangup, the terminal's descriptors no longer count as a terminal.
+        if matches!(event, Event::Terminate(Signal::HUP)) && self.terminal.as_ref().is_some_and(|it| !it.is_terminal())
+        {
+            self.stop_requests.record_witnessed(Signal::HUP);
         }
+        let event = self.stop_requests.record(event);
+        self.record_sessions(event);
+        let Some(command) = self.running_pid() else { return };
+        let to_forward = match event {
+            Event::Terminate(signal) | Event::Forward(signal) => {
+                self.deliveries.must_forward(signal, route).then_some(signal)
+            }
+            Event::KeyboardInterrupt(signal) => {
+                // The launcher has reported Ctrl-C, and will not pass on the signal itself.
+                [Signal::INT, Signal::QUIT].into_iter().for_each(|signal| self.deliveries.forget(signal));
+                self.has_left_group().then_some(signal)
+            }
+            Event::Child => None,
+        };
+        if let Some(signal) = to_forward {
+            let _ = kill_process(command, signal);
+        }
+    }
+
+    /// Returns whether the command has moved to another process group, as timeout(1) does. It then depends on us for
+    /// the signals to the group in which it started.
+    fn has_left_group(&self) -> bool {
+        self.running_pid().and_then(process).is_some_and(|command| Some(command.group) != self.group)
     }
 
     /// Handles a signal that was sent to the process group in which the command started.
     fn on_group_signal(&mut self, signal: Signal) {
         let Some(group) = self.group else { return };
-        // The command may have moved to another group, as timeout(1) does. It then depends on us for the signal.
-        if self.running_pid().and_then(process).is_none_or(|command| command.group == group) {
+        self.stop_requests.record_witnessed(signal);
+        if !self.has_left_group() {
             self.deliveries.record(signal);
-            self.stop_requests.record_witnessed(signal);
             self.record_sessions(Event::from_group(signal));
         }
         if signal == Signal::TERM {

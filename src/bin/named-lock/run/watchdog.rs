@@ -4,7 +4,7 @@
 //! During the wait for the lock, the watchdog sends *probes*. A probe opens a second connection and checks that the
 //! server still has our waiting session, or that somebody holds the lock.
 
-use std::{sync::atomic::Ordering::SeqCst, time::Duration};
+use std::{future::pending, time::Duration};
 
 use diesel_named_lock::nonblocking::{NamedLock, operator::holders};
 use tokio::{
@@ -12,7 +12,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{signals, sql};
+use super::{launcher::launcher, signals::Signals, sql};
 use crate::{
     output::spawn_print_stderr,
     server::{Address, ConnectError, RESPONSE_LIMIT},
@@ -111,8 +111,8 @@ impl Watchdog<'_> {
 
 /// Completes about [`STOP_DELAY`] after this process receives a signal that asks it to stop.
 async fn stop_requested() {
-    let is_stopped = signals::stop_flag();
-    while !is_stopped.load(SeqCst) {
+    let Ok(mut signals) = Signals::catch_in_supervisor() else { return pending().await };
+    while !signals.has_stop_request(launcher()) {
         sleep(STOP_DELAY / 10).await;
     }
     sleep(STOP_DELAY).await;
