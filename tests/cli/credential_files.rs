@@ -10,11 +10,16 @@ use crate::{
     login::{ENCODED_PASSWORD, PASSWORD, account, url_of},
 };
 
-/// Runs `named-lock holder`, and passes a file that contains `content` as the value of `option`.
+/// Runs `named-lock holder`, and passes a file that contains `content` as the value of `option`. `url` is the
+/// value of `DATABASE_URL`. Beside an option file, it is also given with `--url`, so that it may override the file.
 pub fn log_in(url: &str, option: &str, content: impl AsRef<[u8]>) -> Finished {
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(&file, content).unwrap();
-    finish(tool_at(url, &["holder", "x", option, file.path().to_str().unwrap()]))
+    let mut command = tool_at(url, &["holder", "x", option, file.path().to_str().unwrap()]);
+    if option == "--defaults-file" && !url.is_empty() {
+        command.args(["--url", url]);
+    }
+    finish(command)
 }
 
 #[test]
@@ -35,7 +40,7 @@ fn an_option_file_supplies_what_the_url_leaves_out() {
         (r##"ssl-ca="/no\ssuch\\[file];\"#\d""##, r##"/no such\[file];"#\d: No such file"##),
     ] {
         let refused = log_in(server().tcp_url(), "--defaults-file", format!("[client]\n{options}"));
-        assert_one_message(&refused.stderr, message);
+        assert_failure(&refused, 69, message);
     }
 }
 
@@ -94,7 +99,7 @@ fn an_env_file_expands_variables_as_a_shell_does() {
     ] {
         let content = format!("EMPTY=\nexport DB_NAME=shop\nDATABASE_URL=mysql://localhost?socket=/none/{value}\n");
         let socket = finish(shell(&format!("{content}printf %s ${{DATABASE_URL#*=}}"))).stdout;
-        assert_one_message(&log_in("", "--env-file", content).stderr, &format!("the server at {socket}: "));
+        assert_failure(&log_in("", "--env-file", content), 69, &format!("the server at {socket}: "));
     }
 }
 
@@ -121,19 +126,18 @@ fn a_repeated_variable_in_an_env_file_is_refused_only_if_diesel_gets_another_url
 }
 
 #[test]
-fn a_url_whose_socket_diesel_would_not_use_causes_a_warning() {
+fn a_url_whose_socket_diesel_would_not_use_is_refused() {
     let (login, socket) = (format!("{}:{ENCODED_PASSWORD}", account("")), socket(server()));
     let url = |host: &str, parameter: &str| format!("mysql://{login}@{host}/test?{parameter}={socket}");
     let ambiguous = url("127.0.0.1:1", "unix_socket");
     assert!(MysqlConnection::establish(&ambiguous).is_err(), "Diesel connects by TCP");
-    for (free, source) in [
+    for (refused, source) in [
         (finish(tool_at(&ambiguous, &["holder", "x"])), "the URL"),
         (log_in("", "--env-file", format!("\nDATABASE_URL={ambiguous}")), ": line 2"),
     ] {
-        assert_eq!((free.status, &*free.stdout), (1, "`x` is free\n"), "{}", free.stderr);
-        let warning = format!("{source}: using the socket {socket}, but Diesel connects to 127.0.0.1 by TCP");
-        assert_one_message(&free.stderr, &warning);
-        assert!(!free.stderr.contains(ENCODED_PASSWORD) && !free.stderr.contains(PASSWORD), "{}", free.stderr);
+        assert_eq!((refused.status, &*refused.stdout), (64, ""));
+        assert_one_message(&refused.stderr, &format!("{source} names both the host 127.0.0.1 and the socket {socket}"));
+        assert!(!refused.stderr.contains(ENCODED_PASSWORD) && !refused.stderr.contains(PASSWORD), "{refused:?}");
     }
 
     MysqlConnection::establish(&url("localhost:1", "unix_socket")).expect("Diesel uses the socket");

@@ -47,7 +47,7 @@ impl Home {
 
     #[track_caller]
     fn assert_last_file(&self, directive: &str, file: &str) {
-        assert_one_message(&self.run(HOLDER, directive).stderr, &format!("the server at /none/{file}: "));
+        assert_failure(&self.run(HOLDER, directive), 69, &format!("the server at /none/{file}: "));
     }
 }
 
@@ -86,7 +86,7 @@ fn only_a_directive_with_a_question_mark_skips_what_it_may_not_read() {
     ] {
         home.set_mode(path, mode);
         home.assert_last_file(&format!("?{directive}"), file);
-        assert_one_message(&home.run(HOLDER, &format!("!{directive}")).stderr, "Permission denied");
+        assert_failure(&home.run(HOLDER, &format!("!{directive}")), 64, "Permission denied");
         home.set_mode(path, 0o700);
     }
 }
@@ -108,7 +108,7 @@ fn a_missing_folder_or_an_error_in_an_included_file_is_refused_for_every_directi
 }
 
 #[test]
-fn a_file_that_only_other_clients_include_is_skipped_with_a_warning() {
+fn a_file_that_only_other_clients_include_is_refused() {
     let home = Home::new();
     for (environment, directive, advice) in [
         ("", "!include ~app/b.cnf", "full path"),
@@ -117,16 +117,15 @@ fn a_file_that_only_other_clients_include_is_skipped_with_a_warning() {
         ("", "!include b.cnf # note", "move the comment"),
         ("", "!include ~/b.cnf#note", "move the comment"),
     ] {
-        let stderr = home.run(&format!("env {environment} {HOLDER}"), directive).stderr;
-        let (warning, error) = stderr.split_once('\n').unwrap();
-        assert_one_message(warning, "warning: the option file my.cnf: line 3: ");
-        assert_one_message(warning, advice);
-        assert_one_message(error, "the server at /none/my.cnf: ");
+        let refused = home.run(&format!("env {environment} {HOLDER}"), directive);
+        assert_eq!(refused.status, 64, "{directive}");
+        assert_one_message(&refused.stderr, "the option file my.cnf: line 3: ");
+        assert_one_message(&refused.stderr, advice);
     }
 }
 
 #[test]
-fn a_number_sign_causes_no_warning_if_all_clients_read_the_same_files() {
+fn a_number_sign_is_accepted_if_all_clients_read_the_same_files() {
     let home = Home::new();
     home.write("b.cnf#2", "[client]\nsocket=/none/b.cnf2");
     home.assert_last_file("!include b.cnf#2", "b.cnf2");

@@ -181,6 +181,21 @@ fn url_options_for_diesel_are_accepted_but_a_misspelt_tls_option_is_rejected() {
 }
 
 #[test]
+fn prismas_parameters_are_ignored_unless_they_concern_encryption() {
+    let holder = |query: &str| finish(tool_at(&format!("{}?{query}", server().tcp_url()), &["holder", "x"]));
+    let free = holder(
+        "connection_limit=5&pool_timeout=2&socket_timeout=3&schema=public&statement_cache_size=0\
+         &max_connection_lifetime=60&max_idle_connection_lifetime=30",
+    );
+    assert_eq!((free.status, &*free.stderr), (1, ""));
+    for parameter in ["sslaccept", "sslcert", "sslidentity", "sslpassword"] {
+        let refused = holder(&format!("{parameter}=strict"));
+        assert_eq!(refused.status, 64);
+        assert_one_message(&refused.stderr, parameter);
+    }
+}
+
+#[test]
 fn a_wrong_password_fails_without_waiting_for_the_timeout_and_is_reported_despite_quiet() {
     let url = url_of(&format!("{}:wrong", account("")), server().tcp_url());
     let refused = finish(tool_at(&url, &["run", "-q", "-E", "0", "-w", "1h", "x", "true"]));

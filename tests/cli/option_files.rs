@@ -32,7 +32,7 @@ fn the_last_value_of_all_client_groups_wins_as_for_my_print_defaults() {
         let printed = with_file("my_print_defaults $FILE client client-server client-mariadb", content);
         let (_, socket) = printed.stdout.trim_end().rsplit_once("--socket=").expect(content);
         let ours = with_file("named-lock holder $FILE x", content);
-        assert_one_message(&ours.stderr, &format!("the server at {socket}: "));
+        assert_failure(&ours, 69, &format!("the server at {socket}: "));
     }
 }
 
@@ -61,19 +61,41 @@ fn an_option_file_selects_the_same_server_and_account_as_for_the_mariadb_client(
 }
 
 #[test]
-fn a_warning_is_printed_if_database_url_overrides_the_server_of_the_option_file() {
+fn an_inherited_url_is_refused_if_the_option_file_names_another_server() {
     let (url, port) = (server().tcp_url(), port(server()));
-    let inherited = format!("DATABASE_URL={url} named-lock holder $FILE x");
-    let warned = with_file(&inherited, "[client]\nsocket=/none");
-    assert_eq!(warned.stdout, "`x` is free\n");
-    assert_one_message(&warned.stderr, &format!("127.0.0.1:{port} from DATABASE_URL, and not /none from"));
-    for (line, options) in [
-        (&inherited, &*format!("host=127.0.0.1\nport={port}")),
-        (&inherited, &*format!("port={port}")),
-        (&inherited, "user=root"),
-        (&format!("named-lock holder $FILE x --url {url}"), "socket=/none"),
+    let run = format!("named-lock run $FILE {} echo ran", unique_name("overridden"));
+    for (options, server) in [
+        ("socket=/none", "/none".to_owned()),
+        ("host=localhost\nsocket=/none", "/none".to_owned()),
+        ("host=127.0.0.1\nport=1", "127.0.0.1:1".to_owned()),
+        ("port=1", "localhost:1".to_owned()),
+        (&format!("host=127.0.0.2\nport={port}"), format!("127.0.0.2:{port}")),
     ] {
-        assert_eq!(with_file(line, &format!("[client]\n{options}")).stderr, "", "{line}: {options}");
+        let file = format!("[client]\n{options}");
+        let refused = with_file(&format!("DATABASE_URL={url} {run}"), &file);
+        assert_eq!((refused.status, &*refused.stdout), (64, ""), "{options}");
+        assert_one_message(&refused.stderr, &format!("127.0.0.1:{port}, but the option file names {server};"));
+        let advised = refused.stderr.split('`').find(|code| code.starts_with("--url")).expect("advice");
+        let chosen = with_file(&format!("export DATABASE_URL={url}; named-lock holder $FILE {advised} x"), &file);
+        assert_eq!((chosen.status, &*chosen.stderr), (1, ""), "{options}");
+    }
+}
+
+#[test]
+fn an_inherited_url_is_accepted_if_the_option_file_names_the_same_server_or_none() {
+    let (tcp, port, socket) = (server().tcp_url(), port(server()), socket(server()));
+    for (url, options) in [
+        (tcp, "user=root".to_owned()),
+        (tcp, format!("port={port}")),
+        (tcp, format!("host=127.0.0.1\nport={port}")),
+        (tcp, format!("host=LocalHost\nport={port}")),
+        (tcp, format!("port={port}\nsocket={socket}")),
+        (server().url(), format!("port={port}\nsocket={socket}")),
+        (server().url(), "host=localhost".to_owned()),
+    ] {
+        let line = format!("DATABASE_URL='{url}' named-lock holder $FILE x");
+        let free = with_file(&line, &format!("[client]\n{options}"));
+        assert_eq!((free.status, &*free.stderr), (1, ""), "{url}: {options}");
     }
 }
 
@@ -85,18 +107,14 @@ fn an_empty_url_does_not_fall_back_to_the_local_server() {
     }
 }
 
-/// Runs a command under a lock, with `options` from line 3 of the option file. Asserts that the command has run on the
-/// test server, and returns the program's messages.
-#[track_caller]
-fn messages_for(options: &str) -> String {
-    let line = format!("named-lock run $FILE {} echo ran", unique_name("warned"));
-    let ran = with_file(&line, &format!("[client]\nuser=root\n{options}"));
-    assert_eq!((ran.status, &*ran.stdout), (0, "ran\n"), "{options}: {}", ran.stderr);
-    ran.stderr
+/// Runs a command under a lock, with `options` from line 3 of the option file.
+fn run_with(options: &str) -> Finished {
+    let line = format!("named-lock run $FILE {} echo ran", unique_name("options"));
+    with_file(&line, &format!("[client]\nuser=root\n{options}"))
 }
 
 #[test]
-fn an_option_that_the_mariadb_client_reads_differently_causes_one_warning_without_its_value() {
+fn an_option_that_the_mariadb_client_reads_differently_is_refused_without_showing_its_value() {
     for (option, advice) in [
         ("sock=/secret", "write `socket`"),
         ("loose-so = /secret", "write `socket`"),
@@ -111,23 +129,39 @@ fn an_option_that_the_mariadb_client_reads_differently_causes_one_warning_withou
         ("disable_ssl = '0'", "write `ssl`"),
         ("skip-ssl-verify-server-cert=0", "write `ssl_verify_server_cert`"),
     ] {
-        let warning = messages_for(option);
-        for part in ["warning: the option file /", ": line 3: ", advice] {
-            assert_one_message(&warning, part);
+        let refused = run_with(option);
+        assert_eq!((refused.status, &*refused.stdout), (64, ""), "{option}");
+        for part in ["the option file /", ": line 3: ", advice] {
+            assert_one_message(&refused.stderr, part);
         }
-        assert!(!warning.contains("secret"), "{warning}");
+        assert!(!refused.stderr.contains("secret"), "{}", refused.stderr);
     }
 }
 
 #[test]
-fn ordinary_options_and_the_groups_of_other_programs_cause_no_warning() {
+fn an_unsupported_tls_option_is_refused_only_if_the_connection_is_encrypted() {
+    let tcp = format!("host=127.0.0.1\nport={}", port(server()));
+    for name in ["ssl_capath", "ssl_crl", "ssl_crlpath"] {
+        for without_tls in [format!("{tcp}\nskip-ssl"), format!("{tcp}\nssl-mode=DISABLED"), "protocol=socket".into()] {
+            let ran = run_with(&format!("{name}=/none\n{without_tls}"));
+            assert_eq!((ran.status, &*ran.stderr), (0, ""), "{name}: {without_tls}");
+        }
+        let refused = run_with(&format!("{name}=/none\n{tcp}"));
+        assert_eq!(refused.status, 64);
+        assert_one_message(&refused.stderr, &format!("line 3: the TLS option `{name}` is not supported"));
+    }
+}
+
+#[test]
+fn ordinary_options_and_the_groups_of_other_programs_are_accepted() {
     for options in [
         "\n# sock=/none\n; sock=/none\npassword=\nprotocol=socket\ndatabase=test",
         "default-character-set=utf8mb4\npager=less\nprompt=db\npassword1=a\nuser_note=a",
         "skip-ssl\nskip-ssl=1\nskip-ssl=false\nssl=0\ndisable-ssl-verify-server-cert",
         "[mysqldump]\nsock=/none\nhostname=other\nskip-ssl=0",
     ] {
-        assert_eq!(messages_for(options), "", "{options}");
+        let ran = run_with(options);
+        assert_eq!((ran.status, &*ran.stdout, &*ran.stderr), (0, "ran\n", ""), "{options}");
     }
 }
 

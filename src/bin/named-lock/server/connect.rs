@@ -91,7 +91,7 @@ impl Address {
             sleep(jitter(left)).await;
         }
         loop {
-            let password = self.passwords().next(Opts::from(self.opts.clone()).pass())?;
+            let password = self.passwords().next(self.opts().pass())?;
             let opts = self.opts.clone().pass(password.clone()).into();
             match timeout(self.connect_timeout, self.try_connect(&opts)).await {
                 Ok(Err(error)) if error.is_denied => self.passwords().refuse(password, error),

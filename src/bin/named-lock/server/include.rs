@@ -16,9 +16,9 @@ use super::{
 pub const MARKERS: [char; 2] = ['!', '?'];
 
 /// Returns the files that `directive` names. As in the standard command-line clients, a missing file is skipped, but a
-/// missing directory is an error. Calls `warn` if a file is skipped that other clients may read.
-pub fn included_files(directive: &str, warn: impl Fn(&str)) -> Result<Vec<PathBuf>, String> {
-    // A garbled path would be skipped as missing. A `#` may begin a comment, for which `why_missed` has a warning.
+/// missing directory is an error. So is a missing file that other clients may find, because it could name the server.
+pub fn included_files(directive: &str) -> Result<Vec<PathBuf>, String> {
+    // A garbled path would be skipped as missing. A `#` may begin a comment, which `why_missed` reports.
     if directive.split('#').next().is_some_and(is_garbled) {
         return Err(format!("the directive {NOT_UTF8}"));
     }
@@ -30,7 +30,7 @@ pub fn included_files(directive: &str, warn: impl Fn(&str)) -> Result<Vec<PathBu
             if is_missing(&path)
                 && let Some(why) = why_missed(name)
             {
-                warn(&format!("the included file is skipped, because {why}"));
+                return Err(format!("the included file is not found, because {why}"));
             }
             vec![path]
         }

@@ -25,16 +25,17 @@ mod text_file;
 mod tls;
 mod url;
 
-use std::{collections::HashSet, env, ffi::OsString, fmt::Display, path::PathBuf};
+use std::{collections::HashSet, env, ffi::OsString, path::PathBuf};
 
 use clap::Args;
+use mysql_async::Opts;
 
 pub use self::{
     connect::{ConnectError, RESPONSE_LIMIT, with_response_limit},
     url::Address,
 };
 use self::{option_file::ClientOptions, text_file::Setting};
-use crate::{failure::Failure, output::print_stderr};
+use crate::failure::Failure;
 
 const NO_SERVER: &str = "no server is named: give --url, or set DATABASE_URL, such as mysql://user@host/database";
 // This message does not quote the invalid argument, which may be a URL with a password.
@@ -98,15 +99,8 @@ impl ServerOptions {
         let defaults = defaults.with_password(password.clone());
         let address = address(url.as_ref(), &defaults)?;
         let is_inherited = self.url.is_none() && self.env_file.is_none();
-        if is_inherited
-            && defaults.names_server()
-            && let Ok(Address { display_name, .. }) = Address::new(None, &defaults)
-            && is_overridden(&display_name, &address.display_name, &defaults)
-        {
-            print_stderr(format!(
-                "warning: using the server {} from DATABASE_URL, and not {display_name} from the option file; unset the variable, or give --url",
-                address.display_name
-            ));
+        if is_inherited && url.is_some() && defaults.names_server() {
+            refuse_other_server(&address, &defaults)?;
         }
         address.passwords().file.clone_from(&self.credentials.password_file);
         Ok(address.with_password_override(password))
@@ -122,13 +116,29 @@ impl ServerOptions {
     }
 }
 
-/// Returns whether the server in use differs from the server that the option file names. Both addresses are display
-/// names. If the file has a port but no host, only the ports are compared.
-fn is_overridden(file_address: &str, used_address: &str, file: &ClientOptions) -> bool {
-    match file_address.strip_prefix("localhost") {
-        Some(port) if file.get("host").is_none() => !used_address.ends_with(port),
-        _ => file_address.replace("localhost:", "127.0.0.1:") != used_address.replace("localhost:", "127.0.0.1:"),
-    }
+/// Fails unless `inherited`, the address from the variable `DATABASE_URL`, is a server that the option file names. The
+/// variable may be meant for another program, so we can't tell which of two servers the user wants.
+fn refuse_other_server(inherited: &Address, file: &ClientOptions) -> Result<(), Failure> {
+    let named =
+        Address::new(None, file).map_err(|why| Failure::usage(format!("the option file is not valid: {why}")))?;
+    let (used_opts, named_opts) = (inherited.opts(), named.opts());
+    let host = |opts: &Opts| opts.ip_or_hostname().to_lowercase().replace("localhost", "127.0.0.1");
+    let is_same = match used_opts.socket() {
+        Some(socket) => named_opts.socket() == Some(socket),
+        // A file with a socket can also stand for a TCP address, but only if it has a port too.
+        None if file.get("socket").is_some() && file.get("port").is_none() && named_opts.socket().is_some() => false,
+        None => {
+            let fits_any_host = file.get("host").or(file.get("socket")).is_none();
+            used_opts.tcp_port() == named_opts.tcp_port() && (fits_any_host || host(&used_opts) == host(&named_opts))
+        }
+    };
+    is_same.ok_or_else(|| {
+        Failure::usage(format!(
+            "DATABASE_URL names the server {}, but the option file names {}; unset the variable to use the file's \
+             server, or add `--url \"$DATABASE_URL\"` to use the variable's",
+            inherited.display_name, named.display_name
+        ))
+    })
 }
 
 /// Parses the `NAME=URL` arguments of `--node`. If `credentials` supplies a password, all nodes use that password.
@@ -156,26 +166,23 @@ pub fn nodes(given: &[String], credentials: &Credentials) -> Result<Vec<Node>, F
     Ok(nodes.map(|(name, address)| Node { name, address: address.with_password_override(password.clone()) }).collect())
 }
 
-/// Builds an address, and warns if Diesel would connect elsewhere.
+/// Builds an address, and fails if Diesel would connect elsewhere.
 fn address(url: Option<&Setting>, defaults: &ClientOptions) -> Result<Address, Failure> {
     let what = if url.is_some() { "URL" } else { "address" };
     let invalid = |why| Failure::usage(format!("the {what} of the server is not valid: {why}"));
     let address = Address::new(url, defaults).map_err(invalid)?;
     address.refuse_garbled(defaults)?;
-    if let (Some(url), Some(host)) = (url, &address.bypassed_host) {
-        let why = format!(
-            "using the socket {}, but Diesel connects to {host} by TCP; remove `unix_socket`, or change the host to `localhost`",
+    if address.opts().ssl_opts().is_some() {
+        defaults.refuse_unsupported_tls()?;
+    }
+    if let (Some(Setting { source, .. }), Some(host)) = (url, &address.bypassed_host) {
+        return Err(Failure::usage(format!(
+            "{source} names both the host {host} and the socket {}, and Diesel would ignore the socket; remove \
+             `unix_socket`, or change the host to `localhost`",
             address.display_name
-        );
-        print_warning(&url.source, &why);
+        )));
     }
     Ok(address)
-}
-
-/// Warns about a setting that other programs read differently. `source` says where the setting is. `why` must not quote
-/// a value that may be a password.
-fn print_warning(source: impl Display, why: &str) {
-    print_stderr(format!("warning: {source}: {why}"));
 }
 
 impl Credentials {

@@ -4,7 +4,7 @@ use std::{collections::HashMap, path::Path};
 
 use super::{
     include::{self, included_files},
-    print_warning, system,
+    system,
     text_file::{MAX_BYTES, MAX_MIB, NOT_UTF8, Setting, TextFile, is_garbled},
     tls::{Mode, Tls},
 };
@@ -21,10 +21,12 @@ const MAX_FILES: usize = 1000;
 /// The supported options that select the server, the account and the database.
 const LOGIN_OPTIONS: [&str; 7] = ["host", "port", "socket", "protocol", "user", "password", "database"];
 
-/// The supported options whose names begin with `ssl`. Any other `ssl` option is an error, because it is either
-/// misspelt or asks for a check that this program can't perform.
+/// The supported options whose names begin with `ssl`. An unknown `ssl` option is an error, because it may be misspelt.
 const TLS_OPTIONS: [&str; 7] =
     ["ssl", "ssl_mode", "ssl_ca", "ssl_cert", "ssl_key", "ssl_cipher", "ssl_verify_server_cert"];
+
+/// The options that ask for a check of the server's certificate that this program can't perform.
+const UNSUPPORTED_TLS_OPTIONS: [&str; 3] = ["ssl_capath", "ssl_crl", "ssl_crlpath"];
 
 #[derive(Default)]
 pub struct ClientOptions {
@@ -64,6 +66,16 @@ impl ClientOptions {
             }
         }
         Ok(())
+    }
+
+    /// Fails if one of the [`UNSUPPORTED_TLS_OPTIONS`] is set. Call this only for a connection that is encrypted.
+    pub fn refuse_unsupported_tls(&self) -> Result<(), Failure> {
+        match UNSUPPORTED_TLS_OPTIONS.into_iter().find_map(|name| Some((name, self.setting(name)?))) {
+            Some((name, Setting { source, .. })) => Err(Failure::usage(format!(
+                "{source}: the TLS option `{name}` is not supported; remove it, and name the authority with `ssl_ca`"
+            ))),
+            None => Ok(()),
+        }
     }
 
     pub fn with_password(mut self, password: Option<Setting>) -> Self {
@@ -121,8 +133,7 @@ impl ClientOptions {
         for (line, number) in text.lines().map(str::trim).zip(1..) {
             let invalid = |why: &str| file.invalid(format!("line {number}: {why}"));
             if line.starts_with(include::MARKERS) {
-                let warn = |why: &str| print_warning(file.line(number), why);
-                for path in included_files(line, warn).map_err(|why| invalid(&why))? {
+                for path in included_files(line).map_err(|why| invalid(&why))? {
                     self.include(&path, is_for_clients, depth + 1)?;
                 }
             } else if let Some(header) = line.strip_prefix('[') {
@@ -137,7 +148,6 @@ impl ClientOptions {
     }
 
     fn set(&mut self, line: &str, source: String) -> Result<(), String> {
-        let warn = |why: &str| print_warning(&source, why);
         let (name, value) = line.split_once(['=', ':']).unwrap_or((line, ""));
         let name = name.trim().to_lowercase().replace('-', "_");
         let name = name.trim_start_matches("loose_").trim_start_matches("enable_");
@@ -149,8 +159,8 @@ impl ClientOptions {
         let (name, value) = match name.split_once('_') {
             Some((negation @ ("skip" | "disable"), name @ ("ssl" | "ssl_verify_server_cert"))) => {
                 if value == "0" {
-                    warn(&format!(
-                        "`{negation}_{name}=0` turns `{name}` off here, but on in MariaDB's clients; write `{name}` to turn it on"
+                    return Err(format!(
+                        "`{negation}_{name}=0` is ambiguous; write `{name}` to turn it on, or `{name}=0` to turn it off"
                     ));
                 }
                 (name, "0".into())
@@ -158,12 +168,15 @@ impl ClientOptions {
             _ => (name, value),
         };
         if let Some(option) = intended_option(name) {
-            warn(&format!("the option `{name}` is ignored; write `{option}`"));
+            return Err(format!("unknown option `{name}`; write `{option}`"));
         }
-        if name.starts_with("ssl") && !TLS_OPTIONS.contains(&name) {
-            return Err(format!("unknown TLS option `{name}`; known are {}", TLS_OPTIONS.join(", ")));
+        let is_unsupported = UNSUPPORTED_TLS_OPTIONS.contains(&name);
+        if name.starts_with("ssl") && !TLS_OPTIONS.contains(&name) && !is_unsupported {
+            // If the line lacks its `=`, the value follows the name, and may be a password.
+            let name = name.split(char::is_whitespace).next().unwrap_or_default();
+            return Err(format!("unknown TLS option `{name}`; write one of {} as NAME=value", TLS_OPTIONS.join(", ")));
         }
-        if matches!(name, "ssl_ca" | "ssl_cert" | "ssl_key" | "ssl_cipher") && !value.is_empty() {
+        if (is_unsupported || matches!(name, "ssl_ca" | "ssl_cert" | "ssl_key" | "ssl_cipher")) && !value.is_empty() {
             self.values.insert("ssl".into(), Setting { value: "1".into(), source: source.clone() });
         }
         self.values.insert(name.into(), Setting { value, source });
@@ -180,7 +193,8 @@ fn is_supported(name: &str) -> bool {
 }
 
 /// Returns the option that `name` stands for, if `name` is an abbreviation of one of the [`LOGIN_OPTIONS`]. MariaDB's
-/// clients accept such abbreviations. They refuse `hostname`, so that mistake does not go unnoticed there.
+/// clients accept such abbreviations, and they refuse `hostname`. Ignoring either could select another server than the
+/// user has named.
 fn intended_option(name: &str) -> Option<&'static str> {
     // A single letter is ambiguous for every option.
     let is_abbreviated = |option: &&str| (2..option.len()).contains(&name.len()) && option.starts_with(name);

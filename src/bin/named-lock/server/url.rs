@@ -26,16 +26,23 @@ const KEEPALIVE_MS: &str = "60000";
 
 /// URL parameters that matter only to the application, and that this program ignores. Any other unknown parameter is an
 /// error, because it may be a misspelt TLS option.
-const IGNORED: [&str; 9] = [
+const IGNORED: &[&str] = &[
     "charset",
     "collation",
-    "connection_limit",
     "encoding",
     "local_infile",
     "pool",
     "reconnect",
     "serverVersion",
     "timezone",
+    // The remaining parameters are Prisma's.
+    "connection_limit",
+    "max_connection_lifetime",
+    "max_idle_connection_lifetime",
+    "pool_timeout",
+    "schema",
+    "socket_timeout",
+    "statement_cache_size",
 ];
 
 /// The location of a server, and the settings for logging in to it.
@@ -51,8 +58,8 @@ pub struct Address {
     /// The server's name in messages: `host:port` or the path of the socket. It contains neither the user nor the
     /// password.
     pub display_name: String,
-    /// The URL's host, if Diesel connects to that host while this program uses the URL's `unix_socket`. Diesel uses the
-    /// socket only if the host is `localhost`.
+    /// The URL's host, if Diesel connects to that host although the URL has a `unix_socket`. Diesel uses the socket
+    /// only if the host is `localhost`.
     pub(super) bypassed_host: Option<String>,
 }
 
@@ -112,7 +119,7 @@ impl Address {
 
     /// Fails if this address uses a value from `defaults` that could not be decoded.
     pub(super) fn refuse_garbled(&self, defaults: &ClientOptions) -> Result<(), Failure> {
-        let opts = Opts::from(self.opts.clone());
+        let opts = self.opts();
         let [ca, cert, key] =
             [&self.tls.ca, &self.tls.cert, &self.tls.key].map(|file| opts.ssl_opts().and(file.as_deref()));
         defaults.refuse_garbled(&[
@@ -129,7 +136,11 @@ impl Address {
     }
 
     pub fn database(&self) -> Option<String> {
-        Opts::from(self.opts.clone()).db_name().map(str::to_owned)
+        self.opts().db_name().map(str::to_owned)
+    }
+
+    pub(super) fn opts(&self) -> Opts {
+        self.opts.clone().into()
     }
 
     pub(super) fn passwords(&self) -> MutexGuard<'_, Passwords> {
