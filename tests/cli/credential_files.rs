@@ -58,14 +58,18 @@ fn an_unusable_file_is_reported_without_showing_its_secrets() {
         ("--env-file", "DATABASE_URL='secret", "line 1"),
         ("--env-file", "URL=secret", "no line DATABASE_URL"),
         ("--env-file", "DATABASE_URL=secret\nDATABASE_URL=other", "twice"),
-        ("--env-file", "DATABASE_URL=mysql://app:secret@localhost?socket=/none/${UNSET}", "`UNSET`, which is not set"),
-        ("--env-file", "DIR=$NO_DIR\nDATABASE_URL=mysql://localhost?socket=/none/$DIR", "`NO_DIR`, which is not set"),
+        ("--defaults-file", "[client]\nssl-passphrase secret", "unknown TLS option `ssl_passphrase`"),
+        ("--env-file", "DATABASE_URL=mysql://app:secret@localhost?socket=$SHELL/${UNSET}", "`$` number 2 of line 1"),
+        ("--env-file", "\nDIR=$NO_DIR\nDATABASE_URL=mysql://localhost?socket=/none/$DIR", "`$` number 1 of line 2"),
         ("--env-file", "DATABASE_URL=mysql://app:top$secret@localhost?socket=/none", "%24"),
+        ("--env-file", "DATABASE_URL=mysql://app:x7$SECRET@localhost?socket=/none", "%24"),
+        ("--env-file", "DATABASE_URL=mysql://app:x7${SECRET}@localhost?socket=/none", "%24"),
+        ("--env-file", "PASS=x7$SECRET\nDATABASE_URL=mysql://app:${PASS}@localhost?socket=/none", "%24"),
         ("--env-file", "D\0A\0", "save it as UTF-8"),
     ] {
         let refused = log_in("", option, content);
         assert_one_message(&refused.stderr, message);
-        assert!(refused.status == 64 && !refused.stderr.contains("secret"), "{refused:?}");
+        assert!(refused.status == 64 && !refused.stderr.to_lowercase().contains("secret"), "{refused:?}");
     }
 }
 

@@ -39,3 +39,22 @@ fn is_name(word: &str) -> bool {
 fn is_separator(c: char) -> bool {
     !c.is_alphanumeric() && !"_.-$".contains(c)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_assignment_in_another_syntax_counts() {
+        for line in ["A=1 ; note", "A: 1", "set A=1", "B=2 A=1", "export B=2 A=1", "A+=1", "\"A\"=1", "A='1"] {
+            assert!(assigned_names(line).contains(&"A"), "{line}");
+        }
+    }
+
+    #[test]
+    fn a_name_that_is_only_mentioned_does_not_count() {
+        for line in ["# A=1", "; A=1", "REM A=1", "HELP=please set A=1", "B=x y # A=1", "echo $A", "A", "export A B"] {
+            assert!(!assigned_names(line).contains(&"A"), "{line}");
+        }
+    }
+}

@@ -1,6 +1,6 @@
 //! Parses an env file, and expands its variables.
 
-use std::{collections::HashMap, env};
+use std::{collections::HashMap, env, fmt};
 
 use super::invalid_line::assigned_names;
 use crate::server::text_file::{NOT_UTF8, is_garbled};
@@ -26,6 +26,20 @@ pub enum Repeated {
     LastWins,
 }
 
+/// The place of a reference to a variable. Messages give the place and not the variable's name, because the `$` and the
+/// name may really be a part of a password.
+#[derive(Clone, Copy)]
+struct Reference {
+    line: usize,
+    number: usize,
+}
+
+impl fmt::Display for Reference {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the variable at `$` number {} of line {}", self.number, self.line)
+    }
+}
+
 /// A parser for `.env` files. Its parsing methods return `None` on a syntax error.
 pub struct Parser<'a> {
     rest: &'a str,
@@ -33,6 +47,10 @@ pub struct Parser<'a> {
     /// The variables that an invalid line sets, with the number of that line.
     invalid: HashMap<&'a str, usize>,
     repeated: Repeated,
+    /// The number of the line on which the current assignment begins.
+    line: usize,
+    /// How many references to variables the current assignment has had so far.
+    references: usize,
     substituted_bytes: usize,
     depth: usize,
     /// The limit that the file has exceeded. Unlike a syntax error, this ends the parsing.
@@ -42,15 +60,26 @@ pub struct Parser<'a> {
 impl<'a> Parser<'a> {
     pub fn new(text: &'a str, repeated: Repeated) -> Self {
         let (variables, invalid) = Default::default();
-        Self { rest: text, variables, invalid, repeated, substituted_bytes: 0, depth: 0, exceeded: None }
+        Self {
+            rest: text,
+            variables,
+            invalid,
+            repeated,
+            line: 1,
+            references: 0,
+            substituted_bytes: 0,
+            depth: 0,
+            exceeded: None,
+        }
     }
 
     /// Parses the whole file. Returns each value of `DATABASE_URL` that is not empty, with its line number. Fails if
     /// the file exceeds a limit.
     pub fn urls(mut self) -> Result<Vec<(Value, usize)>, String> {
-        let (mut urls, mut number) = (Vec::new(), 1);
+        let mut urls = Vec::new();
         while !self.rest.is_empty() {
-            let start = self.rest;
+            let (start, number) = (self.rest, self.line);
+            self.references = 0;
             let url = match self.assignment() {
                 Some((name, value)) => self.set(name, value, number),
                 None => {
@@ -65,7 +94,7 @@ impl<'a> Parser<'a> {
             urls.extend(url.map(|url| (url, number)));
             self.take_while(|c| c != '\n');
             self.eat("\n");
-            number += start[..start.len() - self.rest.len()].matches('\n').count();
+            self.line += start[..start.len() - self.rest.len()].matches('\n').count();
         }
         Ok(urls)
     }
@@ -141,35 +170,36 @@ impl<'a> Parser<'a> {
     }
 
     fn expand(&mut self) -> Option<Value> {
+        self.references += 1;
+        let reference = Reference { line: self.line, number: self.references };
         if !self.eat("{") {
             let name = self.take_while(is_in_name);
-            return Some(self.unbraced(name));
+            return Some(self.unbraced(name, reference));
         }
         let name = self.take_while(|c| is_in_name(c) || c == '.');
         let is_empty_unset = self.eat(":");
-        let mut value = self.look_up(name).filter(|value| !is_empty_unset || value.as_deref() != Ok(""));
+        let mut value = self.look_up(name, reference).filter(|value| !is_empty_unset || value.as_deref() != Ok(""));
         if self.eat("-") {
             value = value.or(Some(self.value(|c| c == '}')?));
         } else if self.eat("?") {
             self.take_while(|c| c != '}' && c != '\n');
         }
-        self.eat("}").then(|| value.unwrap_or_else(|| unset(name)))
+        self.eat("}").then(|| value.unwrap_or_else(|| unset(reference)))
     }
 
-    fn unbraced(&self, name: &str) -> Value {
+    fn unbraced(&self, name: &str, reference: Reference) -> Value {
         // dotenvy reads `$APP_test` as `${APP}_test`. Fall back to that reading if no variable has the full name.
         let (head, tail) = name.split_at(name.find('_').unwrap_or(name.len()));
-        match self.look_up(name).or_else(|| Some(self.look_up(head)?.map(|value| value + tail))) {
+        let look_up = |name| self.look_up(name, reference);
+        match look_up(name).or_else(|| Some(look_up(head)?.map(|value| value + tail))) {
             Some(value) => value,
             None if name.is_empty() => Ok("$".into()),
-            None if name.chars().all(|c| c.is_ascii_uppercase() || c == '_') => unset(name),
-            // Don't show the name in this message, because the `$` and the name may really be the end of a password.
-            None => Err("has a `$` before a name that is not set; in a password, write it as %24".into()),
+            None => unset(reference),
         }
     }
 
-    fn look_up(&self, name: &str) -> Option<Value> {
-        let not_utf8 = |_| format!("needs the environment variable `{name}`, which is not UTF-8");
+    fn look_up(&self, name: &str, reference: Reference) -> Option<Value> {
+        let not_utf8 = |_| format!("needs {reference}, whose value in the environment is not UTF-8");
         let in_environment = env::var_os(name).map(|value| value.into_string().map_err(not_utf8));
         in_environment
             .or_else(|| self.invalid.get(name).copied().map(invalid_line))
@@ -198,8 +228,11 @@ fn invalid_line(number: usize) -> Value {
     ))
 }
 
-fn unset(name: &str) -> Value {
-    Err(format!("needs the variable `{name}`, which is not set; set it in the environment or on an earlier line"))
+fn unset(reference: Reference) -> Value {
+    Err(format!(
+        "needs {reference}, which is not set; set it in the environment or on an earlier line; if that `$` is part of \
+         a password, write it as %24"
+    ))
 }
 
 fn is_in_name(c: char) -> bool {
@@ -208,4 +241,67 @@ fn is_in_name(c: char) -> bool {
 
 fn is_blank(c: char) -> bool {
     c.is_whitespace() && c != '\n'
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the only URL in `text`. The tests' variables have names that no environment is expected to set.
+    #[track_caller]
+    fn url(text: &str, repeated: Repeated) -> Value {
+        let mut urls = Parser::new(text, repeated).urls().unwrap();
+        assert_eq!(urls.len(), 1, "{text}");
+        urls.remove(0).0
+    }
+
+    #[test]
+    fn a_value_is_unquoted_and_expanded() {
+        for (value, expected) in [
+            ("a # comment", "a"),
+            (r#""a b"'$T_SET'\$"#, "a b$T_SET$"),
+            ("$T_SET/${T_SET}x/${T_SET:?needed}", "1/1x/1"),
+            ("${T_UNSET-a}${T_EMPTY-b}${T_EMPTY:-c}${T_SET:-$T_UNSET}", "ac1"),
+            ("${T_UNSET:-${T_SET}}", "1"),
+            ("$TSTEM_test", "shop_test"),
+            ("a$@b", "a$@b"),
+        ] {
+            let text = format!("T_SET=1\nT_EMPTY=\nexport TSTEM=shop\nDATABASE_URL={value}");
+            assert_eq!(url(&text, Repeated::LastWins).as_deref(), Ok(expected), "{value}");
+        }
+    }
+
+    #[test]
+    fn a_repeated_variable_follows_the_given_rule() {
+        let text = "T_PORT=1\nT_PORT=2\nDATABASE_URL=$T_PORT";
+        assert_eq!([Repeated::FirstWins, Repeated::LastWins].map(|rule| url(text, rule).unwrap()), ["1", "2"]);
+    }
+
+    #[test]
+    fn a_variable_that_is_not_set_is_reported_by_its_place_and_not_by_its_name() {
+        for (text, place) in [
+            ("DATABASE_URL=mysql://app:x7$QZ@db/shop", "number 1 of line 1"),
+            ("T_USER=app\nDATABASE_URL=mysql://$T_USER:x7${QZ}@db/shop", "number 2 of line 2"),
+            ("T_NOTE='two\nlines'\nT_PASS=x7$QZ\nDATABASE_URL=mysql://app:$T_PASS@db/shop", "number 1 of line 3"),
+        ] {
+            let message = url(text, Repeated::LastWins).unwrap_err();
+            assert!(message.contains(place) && !message.contains("QZ"), "{message}");
+        }
+    }
+
+    #[test]
+    fn an_invalid_line_matters_only_if_the_url_depends_on_it() {
+        let with_url = |value| url(&format!("T_NAME=Bob's shop\nDATABASE_URL={value}"), Repeated::LastWins);
+        assert_eq!(with_url("'a'").as_deref(), Ok("a"));
+        assert_eq!(with_url("${T_NAME:-a}"), invalid_line(1));
+    }
+
+    #[test]
+    fn a_file_that_exceeds_a_limit_is_refused() {
+        let (nested, doubling) = (format!("T_A={}", "${T_A:-".repeat(100)), "T_A=x$T_A$T_A\n".repeat(40));
+        for (text, limit) in [(nested, "levels deep"), (format!("T_A=x\n{doubling}"), "MiB in total")] {
+            let message = Parser::new(&text, Repeated::LastWins).urls().unwrap_err();
+            assert!(message.contains(limit), "{message}");
+        }
+    }
 }
