@@ -27,6 +27,7 @@ mod monitor;
 mod option_files;
 mod outages;
 mod output;
+mod process_list;
 mod quorum;
 mod recipes;
 mod repair;

@@ -14,6 +14,7 @@ use crate::{
     options::{Action, NamedLockTool},
 };
 
+mod arguments;
 mod break_lock;
 mod doctor;
 mod exit_status;
@@ -41,6 +42,10 @@ mod values;
 const HIDDEN_ARGUMENT_ERROR: &str = "an argument is invalid, and is not shown because it may contain a password: give a server's URL with --url or in DATABASE_URL; see --help";
 
 fn main() -> ExitCode {
+    if let Err(failure) = arguments::hide_passwords() {
+        let status = failure.report();
+        return if is_monitoring_check() { exit_status::UNKNOWN } else { status }.into();
+    }
     let tool = match NamedLockTool::from_command_line() {
         Ok(tool) => tool,
         Err(error) => return report_parse_error(error).into(),

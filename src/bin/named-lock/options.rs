@@ -1,13 +1,13 @@
 //! The definition of the command line. The `///` comments on clap's types and fields are the text of `--help`.
 
-use std::{env, ffi::OsString};
+use std::ffi::OsString;
 
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 use diesel_named_lock::LockName;
 
 use crate::{
-    exit_status,
+    arguments, exit_status,
     failure::Failure,
     holder::HolderOptions,
     jobs::JobsOptions,
@@ -31,9 +31,10 @@ pub struct NamedLockTool {
 impl NamedLockTool {
     /// Parses the command line. For `run`, that may take two passes (see [`RunOptions::with_name_as_option`]).
     pub fn from_command_line() -> Result<Self, clap::Error> {
-        let tool = Self::from_arguments(&env::args_os().collect::<Vec<_>>())?;
+        let arguments = arguments::real();
+        let tool = Self::from_arguments(&arguments)?;
         let rewritten = match &tool.action {
-            Action::Run(run) => run.with_name_as_option()?,
+            Action::Run(run) => run.with_name_as_option(arguments)?,
             _ => None,
         };
         rewritten.map_or(Ok(tool), |arguments| Self::from_arguments(&arguments))

@@ -9,7 +9,7 @@ use std::{
 use rustix::{io::Errno, process::Pid};
 
 use super::launcher::{LAUNCHER, spawn_and_detach};
-use crate::{exit_status, failure::Failure, output::may_contain_password};
+use crate::{arguments, exit_status, failure::Failure, output::may_contain_password};
 
 pub const SHELL: &str = "/bin/sh";
 
@@ -45,5 +45,8 @@ fn spawn(command: &mut Command, variables: &Variables) -> std::io::Result<Child>
             None => command.env_remove(name),
         };
     }
-    command.env_remove(LAUNCHER).spawn()
+    for name in arguments::variables().chain([LAUNCHER.into()]) {
+        command.env_remove(name);
+    }
+    command.spawn()
 }

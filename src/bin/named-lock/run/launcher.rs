@@ -12,7 +12,7 @@ use std::{
     collections::HashSet,
     env, io,
     os::unix::process::{CommandExt, parent_id},
-    process::{self, Child, Command},
+    process::{self, Child},
     thread,
 };
 
@@ -25,7 +25,7 @@ use super::{
     descendants::{Descendants, adopt_orphans},
     signals::{self, Event, Signals},
 };
-use crate::{exit_status, failure::Failure, output::print_stderr};
+use crate::{arguments::this_program, exit_status, failure::Failure, output::print_stderr};
 
 /// The environment variable that passes the launcher's process id to the supervisor. A process that finds this variable
 /// set acts as the supervisor.
@@ -52,10 +52,8 @@ pub fn launch(supervise: impl FnOnce() -> Result<u8, Failure>) -> Result<u8, Fai
 fn run_supervisor() -> io::Result<u8> {
     let signals = Signals::catch()?;
     let mut descendants = Descendants::from_now_on();
-    let mut arguments = env::args_os();
-    let invoked_as = arguments.next().unwrap_or_default();
-    let mut command = Command::new(env::current_exe().unwrap_or_else(|_| invoked_as.into()));
-    command.arg0(SUPERVISOR_NAME).args(arguments).env(LAUNCHER, process::id().to_string());
+    let mut command = this_program();
+    command.arg0(SUPERVISOR_NAME).args(env::args_os().skip(1)).env(LAUNCHER, process::id().to_string());
     let supervisor = Pid::from_child(&command.spawn()?);
     // Handle the signals on the main thread, to which the kernel delivers them. Another thread could look for a
     // duplicate of a signal while the main thread has yet to run the duplicate's handler.

@@ -151,16 +151,15 @@ pub enum OnLoss {
 }
 
 impl RunOptions {
-    /// If the lock name was given as the first positional argument, returns the command line rewritten to use `--name`.
+    /// If the lock name was given as the first positional argument, returns `arguments` rewritten to use `--name`.
     /// The caller must parse that command line again. Returns `None` if `--name` was already given.
     ///
     /// This workaround is needed because clap can't express a positional argument that exists only when an option is
     /// absent.
-    pub fn with_name_as_option(&self) -> Result<Option<Vec<OsString>>, clap::Error> {
+    pub fn with_name_as_option(&self, mut arguments: Vec<OsString>) -> Result<Option<Vec<OsString>>, clap::Error> {
         if self.name.is_some() {
             return Ok(None);
         }
-        let mut arguments: Vec<_> = env::args_os().collect();
         let mut option = OsString::from("--name=");
         option.push(arguments.remove(arguments.len() - self.words.len()));
         // Reject a name that looks like a URL. A URL may contain a password, and other users of the server can see lock

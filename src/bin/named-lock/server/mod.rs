@@ -44,8 +44,8 @@ const NO_NODE: &str =
 
 #[derive(Args)]
 pub struct ServerOptions {
-    /// The server's URL, such as mysql://user:password@host:3306/database. A password in this option is visible in
-    /// ps(1). To hide the password, use DATABASE_URL, a file or --ask-password [env: DATABASE_URL]
+    /// The server's URL, such as mysql://user:password@host:3306/database. ps(1) shows a password in this option until
+    /// the program has started. To avoid that, use DATABASE_URL, a file or --ask-password [env: DATABASE_URL]
     #[arg(long, help_heading = "Server")]
     url: Option<String>,
 
