@@ -58,6 +58,18 @@ pub fn next_token<C: AnyConnection>(
     }
 }
 
+/// Like [`next_token`], for a session that holds both of the locks `names`. The token is larger than all earlier tokens
+/// of either lock, and becomes the newest token of both.
+#[cfg(feature = "cli")]
+pub async fn next_common_token<C: AnyConnection>(
+    conn: &mut C,
+    names: [&LockName; 2],
+) -> Result<FencingToken, FenceError> {
+    let mut conn = poison_on_drop(conn);
+    let token = protocol::next_common_token::<Nonblocking, C>(&mut conn, names).await;
+    disarm_poison(conn, token)
+}
+
 /// Checks that `token` is still the newest token of this lock. Use this function if you hold the lock on one connection
 /// and write to the same database on another connection.
 ///

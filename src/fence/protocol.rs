@@ -17,15 +17,44 @@ pub(crate) async fn next_token<D: Driver<C>, C>(conn: &mut C, name: LockName) ->
     if D::depth(conn)? > 0 {
         return Err(FenceError::InTransaction { name });
     }
-    let no_token = |failed| to_fence_error(failed, &name, |name, source| FenceError::NoToken { name, source });
-    let state = read_state::<D, C>(conn).await.map_err(no_token)?;
-    if !commit_unless_raw::<D, C>(conn, state).await.map_err(no_token)? {
+    let state = read_state::<D, C>(conn).await.map_err(|failed| no_token(failed, &name))?;
+    if !commit_unless_raw::<D, C>(conn, state).await.map_err(|failed| no_token(failed, &name))? {
         return Err(FenceError::InTransaction { name });
     }
-    match sql::next_token::<D, C>(conn, &name, &key(&name)).await.map_err(no_token)? {
-        Some(token) => Ok(FencingToken(token)),
-        None => Err(FenceError::NotHeld { name }),
+    issue::<D, C>(conn, &name, FencingToken(1)).await
+}
+
+/// Issues a token that becomes the newest token of both locks.
+#[cfg(feature = "cli")]
+pub(crate) async fn next_common_token<D: Driver<C>, C>(
+    conn: &mut C,
+    [mut name, mut other]: [&LockName; 2],
+) -> Result<FencingToken, FenceError> {
+    let mut token = next_token::<D, C>(conn, name.clone()).await?;
+    loop {
+        let of_other = issue::<D, C>(conn, other, token).await?;
+        if of_other == token {
+            return Ok(token);
+        }
+        // The other lock was ahead, so raise this lock to its token.
+        (name, other, token) = (other, name, of_other);
     }
+}
+
+async fn issue<D: Driver<C>, C>(
+    conn: &mut C,
+    name: &LockName,
+    at_least: FencingToken,
+) -> Result<FencingToken, FenceError> {
+    let token = sql::next_token::<D, C>(conn, name, &key(name), at_least.get()).await;
+    token
+        .map_err(|failed| no_token(failed, name))?
+        .map(FencingToken)
+        .ok_or_else(|| FenceError::NotHeld { name: name.clone() })
+}
+
+fn no_token(failed: Failed, name: &LockName) -> FenceError {
+    to_fence_error(failed, name, |name, source| FenceError::NoToken { name, source })
 }
 
 pub(crate) async fn check<D: Driver<C>, C>(

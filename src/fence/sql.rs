@@ -25,6 +25,8 @@ use crate::{
 /// Functions").
 struct IssueToken<'a> {
     key: &'a [u8],
+    /// The lowest token that may be issued.
+    at_least: u64,
 }
 
 /// Reads three values: the token that [`IssueToken`] stored in the session, the autocommit setting, and whether the
@@ -51,7 +53,12 @@ impl<DB: NamedLockBackend> QueryFragment<DB> for IssueToken<'_> {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         push_table(&mut out, "INSERT INTO named_lock_fences (name, token) VALUES (");
         push_bytes(&mut out, self.key)?;
-        out.push_sql(", LAST_INSERT_ID(1)) ON DUPLICATE KEY UPDATE token = LAST_INSERT_ID(token + 1)");
+        // Without the cast, `GREATEST` would mix a signed and an unsigned number, and might not return an integer.
+        out.push_sql(&format!(
+            ", LAST_INSERT_ID({0})) ON DUPLICATE KEY UPDATE token = \
+             LAST_INSERT_ID(GREATEST(token + 1, CAST({0} AS UNSIGNED)))",
+            self.at_least
+        ));
         Ok(())
     }
 }
@@ -122,8 +129,8 @@ impl Statement for NewestToken<'_> {
     }
 }
 
-/// Issues and commits the next token of `lock`. Returns `None` unless the session that holds the lock is also the
-/// session that issued the token.
+/// Issues and commits the next token of `lock`, which is `at_least` or higher. Returns `None` unless the session that
+/// holds the lock is also the session that issued the token.
 ///
 /// No transaction may be open, because a failure here could roll back the application's changes.
 ///
@@ -134,15 +141,21 @@ pub(crate) async fn next_token<D: Driver<C>, C>(
     conn: &mut C,
     lock: &LockName,
     key: &[u8],
+    at_least: u64,
 ) -> Result<Option<u64>, Failed> {
-    retry!(D, conn, RetryOn::Rollback, issue_token_once::<D, C>(conn, lock, key).await)
+    retry!(D, conn, RetryOn::Rollback, issue_token_once::<D, C>(conn, lock, key, at_least).await)
 }
 
-async fn issue_token_once<D: Driver<C>, C>(conn: &mut C, lock: &LockName, key: &[u8]) -> QueryResult<Option<u64>> {
+async fn issue_token_once<D: Driver<C>, C>(
+    conn: &mut C,
+    lock: &LockName,
+    key: &[u8],
+    at_least: u64,
+) -> QueryResult<Option<u64>> {
     // Reset `LAST_INSERT_ID()` to 0 first. If the session that holds the lock has a nonzero value afterwards, that
     // value can only be the token from our `INSERT`.
     let (_, _, true) = D::query(conn, &ReadToken::<true> { lock }).await? else { return Ok(None) };
-    D::change(conn, IssueToken { key }).await?;
+    D::change(conn, IssueToken { key, at_least }).await?;
     let (token, autocommit, is_held) = D::query(conn, &ReadToken::<false> { lock }).await?;
     if autocommit == 0 {
         commit::<D, C>(conn).await?;
