@@ -158,6 +158,9 @@ pub mod nonblocking;
 pub mod operator;
 pub mod permits;
 pub mod pool;
+#[cfg(feature = "cli")]
+#[doc(hidden)]
+pub mod program;
 mod queue;
 #[cfg(feature = "quorum")]
 pub mod quorum;

@@ -16,7 +16,7 @@ const LAYERS: [&[&str]; 10] = [
     &["lock"],
     &["fence", "job", "migration", "permits", "pool", "quorum"],
     &["leadership", "operator"],
-    &["docs", "nonblocking"],
+    &["docs", "nonblocking", "program"],
     &["lib"],
 ];
 /// Imports that may cross the layers upwards: the unit tests' fake server.

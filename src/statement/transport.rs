@@ -9,7 +9,7 @@ use diesel::{
 use super::{Statement, backend::NamedLockBackend, no_static_query_id};
 
 /// Records in the session that its transport needs no check. An application declares its socket with the same variable.
-pub(crate) const ACCEPT_TRANSPORT: &str = "SELECT 1 INTO @diesel_named_lock_socket FROM DUAL LIMIT 1";
+pub const ACCEPT_TRANSPORT: &str = "SELECT 1 INTO @diesel_named_lock_socket FROM DUAL LIMIT 1";
 
 /// Queries whether the session is known to use TCP.
 ///
