@@ -8,13 +8,13 @@
 use std::{future::pending, time::Duration};
 
 use diesel_async::AsyncMysqlConnection;
-use diesel_named_lock::{LockName, nonblocking::NamedLockExt};
+use diesel_named_lock::{LockName, nonblocking::NamedLockExt, program::is_read_only};
 use tokio::{
     sync::{Notify, oneshot, watch},
     time::{Instant, timeout_at},
 };
 
-use super::{command::Variables, options::RunOptions, sql, supervise::supervise, watchdog::Phase, witness::Witness};
+use super::{command::Variables, options::RunOptions, supervise::supervise, watchdog::Phase, witness::Witness};
 use crate::{exit_status, failure::Failure, output::spawn_print_stderr};
 
 /// The longest pause between two checks of the lock.
@@ -96,7 +96,7 @@ impl Heartbeat<'_> {
     async fn holds(&self, conn: &mut AsyncMysqlConnection) -> bool {
         // Skip the test before the command starts, because the library has made it while it acquired the lock.
         let must_be_writable = !self.options.allow_read_only && *self.phase.borrow() != Phase::Waiting;
-        if must_be_writable && sql::has_become_read_only(conn).await == Ok(true) {
+        if must_be_writable && is_read_only(conn).await == Ok(true) {
             spawn_print_stderr(
                 "the server has become read-only, so its lock no longer counts (see --allow-read-only)".into(),
             );

@@ -8,15 +8,7 @@ use diesel::{
     sql_types::{BigInt, Bool, Unsigned},
 };
 use diesel_async::{AsyncMysqlConnection, RunQueryDsl, SimpleAsyncConnection};
-
-/// A condition that is true on a read-only server, except for MariaDB's `innodb_read_only`. The library makes the same
-/// test when it acquires a lock, but offers no way to make it before or after that.
-const IS_READ_ONLY: &str =
-    "CAST(@@GLOBAL.read_only AS CHAR) NOT IN ('0', 'OFF') /*!50700 OR @@GLOBAL.innodb_read_only */";
-
-/// Tells the library that the connection is the one that the user asked for. That saves the six round trips with which
-/// the library would look for a switch to a local socket, which the program makes only if its URL asks for it.
-const DECLARE_SOCKET: &str = "SELECT 1 INTO @diesel_named_lock_socket FROM DUAL LIMIT 1";
+use diesel_named_lock::program::{ACCEPT_TRANSPORT, is_read_only};
 
 pub struct Session {
     pub id: u64,
@@ -26,27 +18,24 @@ pub struct Session {
     pub limits_statements: bool,
 }
 
-/// Sends [`DECLARE_SOCKET`], and queries the connection id and the settings of the current session.
+/// Queries the connection id and the settings of the current session.
 ///
-/// Only MariaDB executes the `/*M! */` comments in the query, and only MySQL executes `/*!50700 */`. On MariaDB, the
-/// query looks up `innodb_read_only` in `information_schema`, because a server without InnoDB would reject
-/// `@@innodb_read_only`.
+/// This function also tells the library that the connection is the one that the user asked for. That saves the six
+/// round trips with which the library would look for a switch to a local socket, which the program makes only if its
+/// URL asks for it.
 pub async fn session(conn: &mut AsyncMysqlConnection) -> QueryResult<Session> {
-    conn.batch_execute(DECLARE_SOCKET).await?;
-    let query = format!(
-        "SELECT CAST(CONNECTION_ID() AS UNSIGNED), @@SESSION.wait_timeout, {IS_READ_ONLY} /*M! OR EXISTS (SELECT 1 \
+    conn.batch_execute(ACCEPT_TRANSPORT).await?;
+    // Only MariaDB executes the `/*M! */` comments. The library's test for a read-only server omits MariaDB's
+    // `innodb_read_only`. We look it up in `information_schema`, because a server without InnoDB would reject
+    // `@@innodb_read_only`.
+    let query = sql::<(Unsigned<BigInt>, Unsigned<BigInt>, Bool, Bool)>(
+        "SELECT CAST(CONNECTION_ID() AS UNSIGNED), @@SESSION.wait_timeout, 0 /*M! OR EXISTS (SELECT 1 \
          FROM information_schema.GLOBAL_VARIABLES WHERE VARIABLE_NAME = 'INNODB_READ_ONLY' \
-         AND VARIABLE_VALUE = 'ON') */, 0 /*M! < @@max_statement_time */ LIMIT 1"
+         AND VARIABLE_VALUE = 'ON') */, 0 /*M! < @@max_statement_time */ LIMIT 1",
     );
-    let query = sql::<(Unsigned<BigInt>, Unsigned<BigInt>, Bool, Bool)>(&query);
-    let (id, seconds, is_read_only, limits_statements) = query.get_result(conn).await?;
+    let (id, seconds, is_innodb_read_only, limits_statements) = query.get_result(conn).await?;
+    let is_read_only = is_innodb_read_only || is_read_only(conn).await?;
     Ok(Session { id, wait_timeout: Duration::from_secs(seconds), is_read_only, limits_statements })
-}
-
-/// Returns whether the server is now read-only. This check runs with each heartbeat, so it omits MariaDB's
-/// `innodb_read_only`. That variable changes only with a restart, and querying it would fill the slow query log.
-pub async fn has_become_read_only(conn: &mut AsyncMysqlConnection) -> QueryResult<bool> {
-    sql::<Bool>(&format!("SELECT {IS_READ_ONLY} LIMIT 1")).get_result(conn).await
 }
 
 /// Disables MariaDB's `max_statement_time` for this session, because that limit would end the wait for the lock. The
