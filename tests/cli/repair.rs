@@ -126,7 +126,7 @@ fn the_advice_for_a_dropped_table_keeps_the_tokens_of_all_locks_rising_and_a_job
     assert_eq!((refused.status, &*refused.stdout), (69, ""));
     assert_short(&refused.stderr);
     assert_guide_says(&refused.stderr, &["up.sql", "every lock", "spare token", "UPDATE named_lock_fences"]);
-    assert_guide_says(&SPARE_TOKEN, &["`-x`", "no job options"]);
+    assert_guide_says(&SPARE_TOKEN, &["no job options"]);
     conn.batch_execute(include_str!("../../migrations/00000000000001-namedlock_create_named_lock_fences/up.sql"))
         .unwrap();
     for lock in &locks {
@@ -154,8 +154,8 @@ fn the_guides_script_takes_a_spare_token_for_a_key_and_leaves_the_key_due() {
 fn the_advice_for_a_renamed_lock_continues_its_tokens_and_changes_no_other_lock() {
     let job = Job::new();
     let token = |lock: &str| printed_token(&job, &spare_token_line(lock));
-    for (option, suffix) in [("", ""), ("-x", ":shared#wait")] {
-        let [old, new] = ["Old", "New"].map(|name| format!("{option} {}:{name}", job.0.name));
+    for (option, suffix) in [("", "a"), ("-x", "b")] {
+        let [old, new] = ["Old", "New"].map(|name| format!("{option} {}:{name}{suffix}", job.0.name));
         assert_eq!([token(&old), token(&old), token(&new)], [1, 2, 1]);
         let raise = guides_code("docs/fencing.md#when-a-lock-gets-a-new-name", "UPDATE");
         let row = format!("{}:new{suffix}", job.0.name);

@@ -1,8 +1,7 @@
 //! Tests the options `--permits`, `--shared` and `--exclusive` of `named-lock run`.
 
 use testkit::{
-    common::{assert_free, holder, kill, number, unique_name},
-    database::database,
+    common::{assert_free, holder, kill, unique_name},
     program::Program,
 };
 
@@ -142,19 +141,4 @@ fn a_lost_permit_ends_only_the_command_that_held_it() {
     assert_eq!(one.status(), 76);
     one.stderr.wait_for("THE LOCK IS LOST");
     end(two);
-}
-
-#[test]
-fn exclusive_fenced_commands_get_increasing_tokens() {
-    let (database, name) = (database(), unique_name("fenced"));
-    init(&database, &["--fence"]);
-    let print_token = ["sh", "-c", "echo token $NAMED_LOCK_TOKEN"];
-    for expected in ["token 1\n", "token 2\n"] {
-        let arguments = [&["run", "--name", &name, "--exclusive", "--fenced"], &print_token[..]].concat();
-        let ran = finish(tool_at(&database.url, &arguments));
-        assert_eq!((ran.status, &*ran.stdout), (0, expected), "{}", ran.stderr);
-    }
-    let stored =
-        format!("SELECT CAST(token AS SIGNED) AS number FROM named_lock_fences WHERE name = '{name}:shared#wait'");
-    assert_eq!(number(&mut database.connect(), &stored), Some(2));
 }

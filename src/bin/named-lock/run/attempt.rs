@@ -13,6 +13,7 @@ use diesel_named_lock::{
         fence::{self, FenceError},
         job::{JobError, JobOutcome, SingletonJob},
     },
+    program::next_common_token,
 };
 use tokio::{sync::watch, task::JoinSet, time::Instant};
 
@@ -265,10 +266,17 @@ impl Attempt<'_> {
     }
 
     async fn token(&self, conn: &mut AsyncMysqlConnection, held: &LockName) -> Result<String, Failure> {
-        // With an explicit `--exclusive`, the fencing tokens are counted under the name `NAME:shared#wait`. That name
-        // is part of the stored format, because the tokens would start at 1 again under any other name.
-        let turnstile = LockName::new(format!("{held}:shared#wait")).ok().filter(|_| self.options.exclusive);
-        match fence::next_token(conn, turnstile.as_ref().unwrap_or(held)).await {
+        // The table of tokens may have a second counter for this name, under the turnstile of its shared lock. Stored
+        // tokens, applications that check them, and other releases of this program may use either counter. So a token
+        // must exceed both counters, and must raise both.
+        let token = match self.options.lock_against_shared_runs() {
+            Some(_) => {
+                let turnstile = LockName::new(format!("{held}:shared#wait")).map_err(Failure::usage)?;
+                next_common_token(conn, [held, &turnstile]).await
+            }
+            None => fence::next_token(conn, held).await,
+        };
+        match token {
             Ok(token) => Ok(token.to_string()),
             Err(FenceError::NoTable { source, .. }) => Err(Failure::no_fences(self.options.name(), source)),
             Err(error) => Err(Failure::unavailable(error)),

@@ -53,9 +53,9 @@ pub struct RunOptions {
     #[arg(short, long, group = "several")]
     shared: bool,
 
-    /// Take an exclusive lock. This is the default, but giving the option changes the counter that --fenced uses
+    /// Take an exclusive lock. This is the default
     #[arg(short = 'x', visible_short_alias = 'e', long, conflicts_with = "several")]
-    pub exclusive: bool,
+    exclusive: bool,
 
     /// Don't wait if the lock is held
     #[arg(short, long, visible_aliases = ["nonblock", "nb"], alias = "nonblocking", conflicts_with = "timeout")]
@@ -81,8 +81,7 @@ pub struct RunOptions {
     pub verbose: bool,
 
     /// Pass a fencing token to the command in the variable NAMED_LOCK_TOKEN. The token is a number that grows with
-    /// each holder of this lock, so other systems can use it to reject late writes from an earlier holder. Runs with -x
-    /// use a separate counter, so give -x to all runs of a name or to none. Otherwise tokens can go backwards. Needs
+    /// each holder of this lock, so other systems can use it to reject late writes from an earlier holder. Needs
     /// the table that `named-lock init --apply` creates. Can't be combined with --permits or --shared
     #[arg(long, conflicts_with = "several")]
     pub fenced: bool,
