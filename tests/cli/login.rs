@@ -60,14 +60,31 @@ fn the_password_comes_from_the_url_or_a_file() {
 #[test]
 fn ask_password_reads_from_the_terminal_without_echo() {
     let url = url_of(&account(""), server().url());
-    let (mut terminal, mut program) = Terminal::start(&tool_at(&url, &["holder", "x", "--ask-password"]));
-    program.stdout.wait_for("Password: ");
-    wait_until("the terminal to show nothing", || !terminal.echoes());
-    terminal.type_in(&format!("{PASSWORD}\n"));
-    program.stdout.wait_for("`x` is free");
-    assert_eq!(program.status(), 1);
-    assert!(!program.stdout.to_string().contains(PASSWORD), "{}", program.stdout);
-    assert!(terminal.echoes());
+    let name = unique_name("asked");
+    for (arguments, output, status) in [
+        (&["holder", &name, "--ask-password"][..], "is free", 1),
+        (&["run", "--ask-password", &name, "echo", "has run"], "has run", 0),
+    ] {
+        let (mut terminal, mut program) = Terminal::start(&tool_at(&url, arguments));
+        program.stdout.wait_for("Password: ");
+        wait_until("the terminal to show nothing", || !terminal.echoes());
+        terminal.type_in(&format!("{PASSWORD}\n"));
+        program.stdout.wait_for(output);
+        assert_eq!((program.status(), terminal.echoes()), (status, true));
+        assert!(!program.stdout.to_string().contains(PASSWORD), "{}", program.stdout);
+    }
+}
+
+#[test]
+fn ctrl_c_at_the_password_prompt_ends_the_program_and_restores_the_terminal() {
+    for arguments in [&["holder", "x", "--ask-password"][..], &["run", "--ask-password", "x", "true"]] {
+        let (mut terminal, mut program) = Terminal::start(&tool(arguments));
+        program.stdout.wait_for("Password: ");
+        wait_until("the terminal to show nothing", || !terminal.echoes());
+        terminal.type_in("half\x03");
+        assert_eq!((program.status(), terminal.echoes()), (128 + 2, true), "{}", program.stdout);
+        assert!(!program.stdout.to_string().contains("half"), "{}", program.stdout);
+    }
 }
 
 #[test]
