@@ -51,6 +51,17 @@ fn the_advised_switch_to_calendar_dates_runs_nothing_twice_and_is_monitored() {
 }
 
 #[test]
+fn the_advised_limit_for_a_job_on_weekdays_raises_no_alarm_until_monday() {
+    let job = Job::new();
+    let limit = guides_code("docs/cli.md#calendar-dates", "--success-within");
+    job.assert_run("--once-for friday true", 0, "");
+    for (hours, status) in [(73, 0), (2, 2)] {
+        job.let_hours_pass(hours);
+        assert_eq!(job.start("jobs", &limit).status(), status);
+    }
+}
+
+#[test]
 fn running_true_records_a_success_that_was_not_recorded() {
     for once in ["--once-for v1", "--once-per 36500d"] {
         let (job, options) = (Job::new(), format!("{once} --retry-backoff 1h --max-attempts 2"));

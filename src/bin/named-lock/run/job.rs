@@ -48,8 +48,8 @@ pub struct JobOptions {
 
     /// Use a lock that is specific to the URL's database, so that the same job can run independently in another
     /// database. Runs with and without this option don't exclude each other. So add the option on all hosts, at a time
-    /// when the job is not running. `break` needs the lock's full name, which `holder` shows unless you use
-    /// --lock-per-key. `jobs NAME` shows the host, process and connection of a running job
+    /// when the job is not running. `break` needs the lock's full name, which `holder` shows. `jobs NAME` shows
+    /// the host, process and connection of a running job
     #[arg(long, requires = "job", conflicts_with_all = ["exclusive", "fenced"])]
     pub per_database: bool,
 
