@@ -149,6 +149,8 @@ pub mod job;
 pub mod leadership;
 mod lock;
 #[cfg(feature = "migrations")]
+mod mark;
+#[cfg(feature = "migrations")]
 pub mod migration;
 mod name;
 mod nesting;

@@ -10,7 +10,7 @@ use std::{
 const LAYERS: [&[&str]; 10] = [
     &["escape"],
     &["name", "nesting", "session", "time", "timestamp"],
-    &["error", "queue", "statement"],
+    &["error", "mark", "queue", "statement"],
     &["driver"],
     &["section"],
     &["lock"],

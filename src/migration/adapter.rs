@@ -54,7 +54,7 @@ pub(super) fn with_connection<DB: Backend>(
     let ran = harness.run_migration(&ClosureMigration::new(&Housekeeping, &Housekeeping, |conn| {
         result = Some(work(conn));
         // The harness would record a version after `Ok`.
-        Err("this is not a failure: diesel-named-lock has only used the connection to tidy up its marks".into())
+        Err("this is not a failure: diesel-named-lock has only used the connection for its bookkeeping".into())
     }));
     match result {
         Some(result) => Ok(result?),

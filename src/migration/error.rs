@@ -8,8 +8,11 @@ use std::{
 
 use diesel::{migration::MigrationVersion, result::Error::DatabaseError};
 
-use super::{step::Step, versions};
-use crate::{error::NamedLockError, timestamp::format_time};
+use super::versions;
+use crate::{
+    error::NamedLockError,
+    mark::{REPAIR_GUIDE, Step, describe},
+};
 
 /// An error from running or reverting migrations. The variants [`Failed`](Self::Failed) and [`Lost`](Self::Lost) list
 /// the migrations that were completed. The `Debug` output contains the message.
@@ -93,14 +96,11 @@ pub enum MigrationError {
     /// run and reverted nothing. The error is not transient: it lasts until you have [repaired the
     /// database](crate::docs::migrations#repairing-a-failed-migration) and cleared the attempt's mark.
     #[error(
-        "no migration was run or reverted, because the attempt to {step} {} that began at {} did not \
-         finish, and may have partly taken effect; look for its error in the logs from that time, and follow \
-         {REPAIR_GUIDE}, which ends with: {clear}",
-        match name {
+        "no migration was run or reverted, because {}",
+        describe(*.step, &match name {
             Some(name) => format!("migration {name} (version {version})"),
             None => format!("another build's migration (version {version})"),
-        },
-        format_time(*.began)
+        }, *.began, .clear).join("; ")
     )]
     #[non_exhaustive]
     Unfinished {
@@ -143,7 +143,8 @@ pub enum MigrationError {
         /// execution.
         done: Vec<MigrationVersion<'static>>,
         /// The number of the statement that failed, counted from 1 within its file. This is `None` if the number is
-        /// unknown, as it is after a lost connection, and for a migration in Rust.
+        /// unknown, as it is after a lost connection, and for a source other than `embed_migrations!()` or
+        /// `FileBasedMigrations`.
         statement: Option<u32>,
         /// What the migration has left in the database.
         aftermath: Aftermath,
@@ -226,8 +227,6 @@ pub enum Aftermath {
     /// repeat](crate::docs::migrations#a-migration-that-is-safe-to-repeat), as this crate's own migrations are.
     Repeatable,
 }
-
-const REPAIR_GUIDE: &str = "docs/migrations.md#repairing-a-failed-migration in diesel-named-lock";
 
 /// Returns the advice that ends the message of a failed migration.
 fn advice(step: Step, version: &MigrationVersion<'_>, aftermath: Aftermath) -> String {

@@ -10,10 +10,9 @@ use scopeguard::ScopeGuard;
 use super::{
     IDLE_LIMIT, LOCK_PREFIX,
     attempt::read_history,
-    committing::Committing,
     database_lock,
     error::MigrationError,
-    mark::History,
+    retrying::Retrying,
     sql::{applied_versions, can_read_versions, settings::Settings},
     versions,
 };
@@ -30,6 +29,7 @@ use crate::{
         NamedLock,
         blocking::section::{self, ActiveSection, kill_silently},
     },
+    mark::History,
     name::LockName,
     section::{log_line::TARGET, refusal::check_without_lock},
     session::IdleLimit,
@@ -82,7 +82,7 @@ pub(super) fn is_up_to_date<C: AnyConnection + MigrationHarness<C::Backend>>(
 pub(super) fn locked<C, T>(
     conn: &mut C,
     timeout: Duration,
-    work: impl FnOnce(&mut Committing<'_, C>) -> Result<T, MigrationError>,
+    work: impl FnOnce(&mut Retrying<'_, C>) -> Result<T, MigrationError>,
 ) -> Result<T, MigrationError>
 where
     C: AnyConnection,
@@ -99,7 +99,7 @@ where
         let before = ready(Settings::read::<Blocking, C>(conn)).map_err(MigrationError::unplanned)?;
         // A cached statement that has failed may hang if it runs again, and Diesel caches the harness's statements. So
         // clear the cache after an error.
-        let outcome = work(&mut Committing { conn, is_galera: before.is_galera() }).inspect_err(|_| cache::clear(conn));
+        let outcome = work(&mut Retrying { conn, is_galera: before.is_galera() }).inspect_err(|_| cache::clear(conn));
         is_dirty = match &outcome {
             Ok(done) => !done.as_ref().is_empty() && !restore(conn, &before),
             Err(error) => matches!(error, MigrationError::Failed { .. }),

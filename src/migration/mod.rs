@@ -56,8 +56,8 @@
 //! ```
 //!
 //! A harness of your own must keep its records in Diesel's table `__diesel_schema_migrations`, because the marks are
-//! stored there. To remove marks, these functions also pass it a migration with the version `00000000000000`. That
-//! migration always returns an error, so that it is not recorded.
+//! stored there. To remove marks and to commit, these functions also pass it a migration with the version
+//! `00000000000000`. That migration always returns an error, so that it is not recorded.
 //!
 //! To use a different lock name, put `NamedLock::new("shop:schema")?.idle_limit(migration::IDLE_LIMIT)` in place of
 //! `database_lock(conn)?`. Without that [idle limit](IDLE_LIMIT), a host that vanishes keeps the lock until
@@ -123,17 +123,15 @@
 //!   command under `named-lock run`](crate::docs::migrations#diesels-command-line).
 
 // `locked` acquires the lock, and restores or kills the session afterwards (`sql::settings`). Inside the lock, `steps`
-// decides which migrations to run, and `attempt` runs each one under a `mark`. Both see only a harness, so `adapter`
-// gives them the connection. For `MigrationExt`, that harness is `Committing`.
+// decides which migrations to run, and `attempt` runs each one under a mark (`crate::mark`). Both see only a harness,
+// so `adapter` gives them the connection. For `MigrationExt`, that harness is `Retrying`.
 
 mod adapter;
 mod attempt;
-mod committing;
 mod error;
 mod locked;
-mod mark;
+mod retrying;
 mod sql;
-mod step;
 mod steps;
 mod versions;
 
@@ -147,7 +145,6 @@ use diesel_migrations::{EmbeddedMigrations, MigrationHarness, embed_migrations};
 
 pub use self::{
     error::{Aftermath, MigrationError},
-    step::Step,
     steps::{redo_last, revert_all, revert_last, run_pending},
 };
 use self::{
@@ -155,6 +152,7 @@ use self::{
     sql::current_database,
     steps::revert_last_if_unchanged,
 };
+pub use crate::mark::Step;
 use crate::{
     driver::{
         abort::is_abort,

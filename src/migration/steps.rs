@@ -1,17 +1,18 @@
-//! Runs and reverts migrations one by one, so that an error can report which ones were completed.
+//! Decides which migrations to run or revert.
 
 use diesel::migration::{Migration, MigrationSource, MigrationVersion};
 use diesel_migrations::{MigrationError as Diesels, MigrationHarness};
 
 use super::{
-    attempt::{Attempts, Failure, read_history},
+    attempt::{read_history, take_steps},
     error::MigrationError,
-    mark::History,
-    sql::{marks::clearing_statement, outline::Outline},
-    step::Step,
+    sql::outline::Outline,
     versions,
 };
-use crate::statement::backend::NamedLockBackend;
+use crate::{
+    mark::{History, Step},
+    statement::backend::NamedLockBackend,
+};
 
 type Version = MigrationVersion<'static>;
 type AnyMigration<DB> = Box<dyn Migration<DB>>;
@@ -46,7 +47,7 @@ pub fn run_pending<DB: NamedLockBackend>(
         return Ok(Vec::new());
     }
     plan.refuse_if_unfinished()?;
-    plan.take_steps(harness, pending.iter().map(|migration| (Step::Run, migration)))
+    take_steps(harness, &plan.history, plan.can_read_sql, pending.iter().map(|migration| (Step::Run, migration)))
 }
 
 /// Reverts the applied migration with the highest version, and returns its version. Acquires no lock: call it inside a
@@ -91,7 +92,7 @@ pub(super) fn revert_last_if_unchanged<DB: NamedLockBackend>(
     {
         return Err(MigrationError::LastChanged { before: before.name().to_string(), name: last.name().to_string() });
     }
-    plan.take_steps(harness, [(Step::Revert, last)])?;
+    take_steps(harness, &plan.history, plan.can_read_sql, [(Step::Revert, last)])?;
     Ok(last.name().version().as_owned())
 }
 
@@ -124,7 +125,8 @@ pub fn revert_all<DB: NamedLockBackend>(
     let plan = Plan::read(harness, &source)?;
     plan.refuse_if_unfinished()?;
     let applied = plan.newest_applied(&plan.history, usize::MAX)?;
-    plan.take_steps(harness, applied.into_iter().map(|migration| (Step::Revert, migration)))
+    let steps = applied.into_iter().map(|migration| (Step::Revert, migration));
+    take_steps(harness, &plan.history, plan.can_read_sql, steps)
 }
 
 /// Reverts the applied migration with the highest version, runs it again, and returns its version. Acquires no lock:
@@ -160,7 +162,7 @@ pub fn redo_last<DB: NamedLockBackend>(
     if let Some(newer) = names.find(|name| name.version() > last.name().version()) {
         return Err(MigrationError::NewerPending { name: last.name().to_string(), pending: newer.to_string() });
     }
-    plan.take_steps(harness, [(Step::Revert, last), (Step::Run, last)])?;
+    take_steps(harness, &plan.history, plan.can_read_sql, [(Step::Revert, last), (Step::Run, last)])?;
     Ok(last.name().version().as_owned())
 }
 
@@ -190,7 +192,7 @@ impl<DB: NamedLockBackend> Plan<DB> {
             version: name.map_or_else(|| mark.version.clone().into(), |name| name.version().as_owned()),
             name: name.map(ToString::to_string),
             began: mark.began(),
-            clear: clearing_statement(mark),
+            clear: mark.clearing_statement(),
         })
     }
 
@@ -217,23 +219,5 @@ impl<DB: NamedLockBackend> Plan<DB> {
         applied.retain(|version| !versions::is_own(version) || self.find(version).is_some());
         let find = |version| self.find(&version).ok_or(Diesels::UnknownMigrationVersion(version));
         applied.into_iter().take(count).map(find).collect::<Result<_, _>>().map_err(MigrationError::unplanned)
-    }
-
-    fn take_steps<'m>(
-        &self,
-        harness: &mut impl MigrationHarness<DB>,
-        steps: impl IntoIterator<Item = (Step, &'m AnyMigration<DB>)>,
-    ) -> Result<Vec<Version>, MigrationError> {
-        let (mut attempts, mut done) = (Attempts::new(&self.history, self.can_read_sql), Vec::new());
-        for (step, migration) in steps {
-            let version = migration.name().version().as_owned();
-            if let Err(Failure { source, statement, aftermath }) = attempts.take(harness, step, migration) {
-                let name = migration.name().to_string();
-                return Err(MigrationError::Failed { step, version, name, done, statement, aftermath, source });
-            }
-            done.push(version);
-        }
-        attempts.finish(harness);
-        Ok(done)
     }
 }

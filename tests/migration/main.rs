@@ -4,6 +4,8 @@
 mod each_statement;
 mod failures;
 mod fixture;
+mod galera;
+mod harmless;
 mod idle_limit;
 mod kills;
 mod locks;

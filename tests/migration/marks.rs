@@ -3,18 +3,23 @@
 use std::{
     assert_matches, fs,
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::mpsc,
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering::SeqCst},
+        mpsc,
+    },
     time::Duration,
 };
 
 use diesel::{
-    connection::{InstrumentationEvent, SimpleConnection},
+    connection::{BoxableConnection, InstrumentationEvent, SimpleConnection},
+    migration::{Migration, MigrationMetadata, MigrationName, MigrationSource, Result as AnyResult},
     prelude::*,
 };
-use diesel_migrations::{HarnessWithOutput, MigrationHarness};
+use diesel_migrations::{FileBasedMigrations, HarnessWithOutput, MigrationHarness};
 use diesel_named_lock::migration::{self, Aftermath, MIGRATIONS, MigrationError, MigrationExt};
 use testkit::{
-    backend::DbConnection,
+    backend::{Db, DbConnection},
     clusters::{assert_follows, connect_to, replicas, start},
     common::*,
     interrupting::InterruptingProxy,
@@ -202,10 +207,11 @@ fn on_another_server_that_enforces_gtid_consistency_a_change_to_a_myisam_table_s
 
 #[test]
 fn a_migration_in_rust_that_fails_or_panics_after_committing_a_change_is_not_repeated() {
-    let works: [Work; 5] = [
+    let works: [Work; 6] = [
         |conn| execute(conn, &[TO_CENTS, ADD_KEY]),
         |conn| execute(conn, &[TO_CENTS, DDL]).map(|()| panic_on_purpose()),
         |conn| conn.batch_execute("ROLLBACK").and_then(|()| execute(conn, &[TO_CENTS, DUPLICATE_ROW])),
+        |conn| conn.batch_execute(&format!("ROLLBACK; {TO_CENTS}; KILL CONNECTION_ID()")),
         // The only statement that the server executes succeeds.
         |conn| execute(conn, &[ALTER_PRICES]).and(Err(diesel::result::Error::NotFound)),
         |conn| execute(conn, &[ALTER_PRICES, "NONSENSE"]),
@@ -218,6 +224,59 @@ fn a_migration_in_rust_that_fails_or_panics_after_committing_a_change_is_not_rep
         refusal(shop.run_in_rust(work));
         assert_eq!(shop.price(), 500);
     }
+}
+
+/// Without its file of messages, MySQL 5.7 sends errors without text, which Diesel takes for successes.
+#[test]
+fn on_another_server_whose_errors_have_no_text_a_half_applied_migration_keeps_its_mark() {
+    if !is_mysql_5_7() {
+        return skip("MySQL 5.7");
+    }
+    let (server, mut shop) = (start(&["--lc-messages-dir=/nonexistent"]), Shop::new(&[], &[]));
+    shop.database.url = server.url().into();
+    let work: Work = |conn| execute(conn, &[TO_CENTS, DDL]).and(Err(diesel::result::Error::NotFound));
+    shop.execute(&["CREATE TABLE products AS SELECT 1 AS id, 5 AS price"]);
+    assert_eq!(aftermath(shop.run_in_rust(work)), Aftermath::Marked);
+    refusal(shop.run_in_rust(work));
+    assert_eq!(shop.price(), 500);
+}
+
+/// A migration in Rust that counts its runs, and passes each of them on to a file of SQL.
+struct Counting(Box<dyn Migration<Db>>, Arc<AtomicU32>);
+
+impl Migration<Db> for Counting {
+    fn run(&self, conn: &mut dyn BoxableConnection<Db>) -> AnyResult<()> {
+        self.1.fetch_add(1, SeqCst);
+        self.0.run(conn)
+    }
+
+    fn revert(&self, conn: &mut dyn BoxableConnection<Db>) -> AnyResult<()> {
+        self.0.revert(conn)
+    }
+
+    fn metadata(&self) -> &dyn MigrationMetadata {
+        self.0.metadata()
+    }
+
+    fn name(&self) -> &dyn MigrationName {
+        self.0.name()
+    }
+}
+
+struct CountingSource(FileBasedMigrations, Arc<AtomicU32>);
+
+impl MigrationSource<Db> for CountingSource {
+    fn migrations(&self) -> AnyResult<Vec<Box<dyn Migration<Db>>>> {
+        Ok(self.0.migrations()?.into_iter().map(|file| Box::new(Counting(file, Arc::clone(&self.1))) as _).collect())
+    }
+}
+
+#[test]
+fn a_migration_in_rust_that_wraps_a_failing_file_runs_once() {
+    let (shop, runs) = (Shop::new(&[TO_CENTS, ADD_KEY], &[]), Arc::default());
+    let counting = CountingSource(source(&shop.folder), Arc::clone(&runs));
+    let failed = shop.database.connect().run_pending_migrations_locked(counting, AMPLE_TIME);
+    assert_eq!((aftermath(failed), runs.load(SeqCst)), (Aftermath::Marked, 1));
 }
 
 #[test]

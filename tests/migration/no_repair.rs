@@ -44,7 +44,20 @@ fn a_first_statement_that_fails_without_effect_needs_no_repair() {
     ] {
         assert_run_needs_no_repair(&Shop::new(&[first, TO_CENTS], &[]));
         assert_run_needs_no_repair(&Shop::new(&[first, TO_CENTS], &[]).without_transaction());
-        let shop = Shop::new(&[first, TO_CENTS], &[]);
+    }
+}
+
+#[test]
+fn in_a_combined_source_a_failed_first_alter_or_a_rolled_back_transaction_needs_no_repair() {
+    for up in [
+        [ADD_KEY, TO_CENTS],
+        ["NONSENSE", TO_CENTS],
+        ["CREATE UNIQUE INDEX sku ON products (sku)", TO_CENTS],
+        ["RENAME TABLE products TO old, missing TO products", TO_CENTS],
+        [DUPLICATE_ROW, TO_CENTS],
+        [TO_CENTS, DUPLICATE_ROW],
+    ] {
+        let shop = Shop::new(&up, &[]);
         assert_unchanged(&shop, shop.run_combined(), &["1"]);
     }
 }

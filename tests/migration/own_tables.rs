@@ -19,7 +19,7 @@ use testkit::{
 use crate::fixture::*;
 
 /// Returns the columns and constraints of the crate's two tables. Leaves out the index that only a new ledger has.
-fn definitions(conn: &mut DbConnection) -> Vec<String> {
+pub fn definitions(conn: &mut DbConnection) -> Vec<String> {
     let mut lines = Vec::new();
     for (view, columns) in [
         (
@@ -110,61 +110,5 @@ fn on_galera_a_migration_of_the_crate_is_retried_after_a_refused_commit() {
         assert_eq!(conn.run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap().len(), 4);
         let recorded = format!("SELECT COUNT(*) AS number FROM {name}.__diesel_schema_migrations");
         assert_eq!(number(&mut connect_to(&node), &recorded), Some(4));
-    }
-}
-
-mod galera {
-    use std::{
-        assert_matches,
-        sync::{
-            Barrier,
-            atomic::{AtomicU32, Ordering::SeqCst},
-        },
-    };
-
-    use diesel_named_lock::migration::MigrationError;
-    use testkit::clusters::{galera::Cluster, in_parallel};
-
-    use super::*;
-
-    /// On Galera, another node's DDL can abort a transaction at any statement, including Diesel's `ROLLBACK`.
-    #[test]
-    fn only_the_migrations_of_the_crate_are_retried_after_an_abort() {
-        if is_mysql() {
-            return skip("MariaDB");
-        }
-        let node = first_node();
-        let aborted_once = || {
-            let proxy = InterruptingProxy::to(node.tcp_url());
-            let mut conn = DbConnection::establish(proxy.url()).unwrap();
-            conn.set_instrumentation(before_statement(1, "INSERT INTO `__diesel", move || proxy.interrupt(2, "")));
-            conn
-        };
-        assert_eq!(aborted_once().run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap().len(), 4);
-        let failed =
-            aborted_once().run_pending_migrations_locked(source(&migrations(&[("1_one", "DO 0", "")])), AMPLE_TIME);
-        assert_matches!(failed, Err(MigrationError::Failed { .. }));
-    }
-
-    #[test]
-    fn two_nodes_create_the_tables_at_the_same_time() {
-        if is_mysql() {
-            return skip("MariaDB");
-        }
-        let (cluster, barrier) = (Cluster::start(), Barrier::new(2));
-        let current = definitions(&mut database_of("54a3d8e").connect());
-        for round in 0..20 {
-            let ready = AtomicU32::new(0);
-            in_parallel::<2, _>(|node| {
-                let mut conn = connect_to(&cluster.nodes[node]);
-                conn.batch_execute(&format!("CREATE DATABASE IF NOT EXISTS new_{round}; USE new_{round}")).unwrap();
-                ready.fetch_add(1, SeqCst);
-                // Wait with a timeout first, because the barrier would hang if the other node's thread had panicked.
-                wait_until("both nodes to have the database", || ready.load(SeqCst) == 2);
-                barrier.wait();
-                conn.run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap();
-                assert_eq!(definitions(&mut conn), current);
-            });
-        }
     }
 }

@@ -108,7 +108,10 @@ impl Shop {
     }
 
     /// Runs `work` in place of migration 2.
-    pub fn run_in_rust(&self, work: Work) -> Result<(), MigrationError> {
+    pub fn run_in_rust(
+        &self,
+        work: impl Fn(&mut DbConnection) -> QueryResult<()> + Send + Sync + 'static,
+    ) -> Result<(), MigrationError> {
         let mut source = RustMigrationSource::new();
         source.add_migration("2", "cents", work).unwrap();
         self.database.connect().run_pending_migrations_locked(source, AMPLE_TIME).map(drop)

@@ -4,11 +4,11 @@ use diesel::{connection::SimpleConnection, dsl::sql, prelude::*, sql_types::Text
 use diesel_migrations::MigrationHarness;
 use diesel_named_lock::{
     NamedLockExt,
-    migration::{MigrationError, MigrationExt},
+    migration::{MIGRATIONS, MigrationError, MigrationExt},
 };
 use testkit::{backend::DbConnection, clusters::start, common::*, ignoring::*, interrupting::InterruptingProxy};
 
-use crate::fixture::*;
+use crate::{fixture::*, prices::*};
 
 const CHANGES: &str = "
     SET NAMES latin1; SET SESSION TRANSACTION ISOLATION LEVEL SERIALIZABLE;
@@ -36,6 +36,19 @@ fn a_pooled_connection_can_run_a_transaction_right_after_migrating() {
     })
     .unwrap();
     assert_eq!(number(&mut database.connect(), "SELECT COUNT(*) AS number FROM one"), Some(1));
+}
+
+#[test]
+fn in_a_session_that_chains_its_commits_no_transaction_stays_open() {
+    let database = database();
+    let mut conn = database.connect();
+    conn.batch_execute("SET completion_type = 'CHAIN'").unwrap();
+    // The server refuses this statement inside a transaction.
+    let outside = "SET TRANSACTION READ WRITE";
+    conn.run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap();
+    conn.batch_execute(outside).unwrap();
+    conn.run_pending_migrations_locked(source(&three_tables()), AMPLE_TIME).unwrap();
+    conn.batch_execute(outside).unwrap();
 }
 
 /// The test uses a connection outside an r2d2 pool, because that is what `MultiConnection` and deadpool-diesel provide.
@@ -68,6 +81,17 @@ fn after_use_and_lock_tables_the_version_is_recorded_in_the_original_database_an
     assert_eq!((applied(&database), applied(&other)), (version_strings(["4"]), version_strings(["3", "2", "1"])));
     other.connect().batch_execute("SET lock_wait_timeout = 1; INSERT INTO one VALUES (1)").unwrap();
     assert_eq!(settings(&mut conn), before);
+}
+
+#[test]
+fn a_migration_that_leaves_a_table_locked_is_recorded() {
+    for table in ["products WRITE", "__diesel_schema_migrations READ"] {
+        for run in [Shop::run, Shop::run_combined] {
+            let shop = Shop::new(&[TO_CENTS, &format!("LOCK TABLES {table}")], &[]);
+            run(&shop).unwrap();
+            shop.assert_next_start_is_correct();
+        }
+    }
 }
 
 #[test]

@@ -2,6 +2,7 @@
 //!
 //! The cost does not depend on the size of any table. `SHOW SESSION STATUS` is the only source of these counters that
 //! both servers have. Its rows can't be read here, so its `WHERE` clause stores the values in user variables.
+//! MySQL has deprecated such assignments, so nothing but the diagnosis of a failure may depend on them.
 
 use diesel::{
     connection::SimpleConnection,
@@ -110,19 +111,24 @@ impl Activity {
     }
 }
 
-/// Returns the statements that take the first reading. They must be the last ones before the migration.
-pub(super) fn start_counting() -> [String; 2] {
-    let sums = GROUPS.iter().flat_map(|(name, _)| ["before", "after"].map(|moment| variable(moment, name) + " = 0"));
-    let sums: Vec<_> = sums.collect();
-    [format!("SET {} = NULL, {}", variable("before", "questions"), sums.join(", ")), store("before")]
+/// Returns a statement that resets the readings and makes the other `assignments`, and one that takes the first
+/// reading. They must be the last ones before the migration.
+pub(super) fn start_counting(assignments: &str) -> [String; 2] {
+    let sums = GROUPS.map(|(name, _)| format!("{} = 0, {} = 0", variable("before", name), variable("after", name)));
+    [format!("SET {assignments}, {} = NULL, {}", variable("before", "questions"), sums.join(", ")), store("before")]
 }
 
 fn store(moment: &str) -> String {
     let sums = GROUPS.map(|(name, counters)| {
         format!("WHEN Variable_name IN ({counters}) THEN {sum} := {sum} + Value", sum = variable(moment, name))
     });
-    let questions = format!("WHEN Variable_name = 'Questions' THEN {} := Value + 0", variable(moment, "questions"));
-    format!("SHOW SESSION STATUS WHERE CASE {questions} {} END < 0", sums.join(" "))
+    let (sums, questions) = (sums.join(" "), variable(moment, "questions"));
+    // MariaDB skips the other counters if their names are ruled out by a separate condition.
+    let names = GROUPS.map(|(_, counters)| counters).join(", ");
+    format!(
+        "SHOW SESSION STATUS WHERE Variable_name IN ('Questions', {names}) \
+         AND CASE {sums} WHEN Variable_name = 'Questions' THEN {questions} := Value + 0 END < 0"
+    )
 }
 
 fn variable(moment: &str, name: &str) -> String {

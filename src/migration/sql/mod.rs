@@ -2,6 +2,7 @@
 
 pub(super) mod activity;
 mod batch;
+pub(super) mod changes;
 pub(super) mod marks;
 pub(super) mod outline;
 pub(super) mod settings;
@@ -17,6 +18,8 @@ use crate::driver::{
     Driver,
     retry::{Failed, RetryOn, retry},
 };
+
+const COMMIT: &str = "COMMIT AND NO CHAIN NO RELEASE";
 
 /// Returns the name of the current database, if there is one.
 ///

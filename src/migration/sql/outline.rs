@@ -11,16 +11,22 @@ use diesel::{
 use diesel_migrations::{EmbeddedMigrations, FileBasedMigrations};
 
 use crate::{
-    migration::step::Step,
+    mark::Step,
     statement::tokens::{UNREADABLE, tokens},
 };
 
-/// Facts about a file of SQL.
+/// Facts about a file of SQL. It *may* do something if it has the keyword for that anywhere, even in a string, or if it
+/// runs other SQL with `CALL` or `EXECUTE`.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct Outline {
-    /// Whether the file may roll back Diesel's transaction, directly or in a procedure. Later statements would then
-    /// commit although the [witness](crate::migration::mark) is back. A word in a string also counts.
-    pub(crate) may_roll_back: bool,
+    /// Whether the [witness](crate::mark) could show that the file has committed nothing. It can't if the file begins
+    /// with DDL, which commits. Nor can it if the file may roll back Diesel's transaction, because later statements
+    /// would then commit although the witness is back.
+    pub(crate) needs_witness: bool,
+    /// Whether the file may add a table or change its engine.
+    pub(crate) may_change_engines: bool,
+    /// Whether the file may lock tables, or make any of the [`Changes`](super::changes::Changes).
+    pub(crate) may_change_session: bool,
     /// How many statements at the start of the file only set variables of the session.
     pub(crate) leading_sets: u32,
     /// The first statement after those.
@@ -48,24 +54,38 @@ impl Outline {
     }
 
     /// Gets the SQL by running the migration on a stand-in for a connection, because Diesel has no accessor for it.
-    /// Returns `None` unless the migration sends exactly one batch.
+    /// Returns `None` if the file is missing or empty.
     pub(crate) fn read<DB: Backend>(migration: &dyn Migration<DB>, step: Step) -> Option<Self> {
-        let mut reader = Reader(Vec::new());
-        step.apply(migration, &mut reader).ok()?;
-        reader.0.pop().filter(|_| reader.0.is_empty())
+        let mut reader = Reader(None);
+        step.apply(migration, &mut reader).ok().and(reader.0)
     }
 
     fn of(sql: &str) -> Self {
-        let code = sql.lines().map(str::trim_start).filter(|line| !line.starts_with("-- ") && !line.starts_with('#'));
-        let may_roll_back = code.flat_map(words).any(|word| is(word, &["ROLLBACK", "CALL", "EXECUTE"]));
-        let (mut tokens, mut leading_sets) = (tokens(sql), 0);
-        loop {
-            match Kind::of(tokens.by_ref().take_while(|&token| token != ";").fuse()) {
-                Kind::SetsVariables => leading_sets += 1,
-                first => return Self { may_roll_back, leading_sets, first },
-            }
+        // A line that looks like a comment may be inside a string or a block comment, so keep it if it could end one.
+        let is_comment = |line: &str| line.starts_with("-- ") || line.starts_with('#');
+        let code = sql.lines().filter(|line| !is_comment(line.trim_start()) || line.contains(['\'', '"', '`', '/']));
+        let may =
+            |keywords| code.clone().flat_map(words).any(|word| is(word, keywords) || is(word, &["CALL", "EXECUTE"]));
+        let mut tokens = tokens(sql);
+        let mut next = || Kind::of(tokens.by_ref().take_while(|&token| token != ";").fuse());
+        let (mut first, mut leading_sets) = (next(), 0);
+        while first == Kind::SetsVariables {
+            (first, leading_sets) = (next(), leading_sets + 1);
+        }
+        Self {
+            needs_witness: !begins_with_ddl(sql) && !may(&["ROLLBACK"]),
+            may_change_engines: may(&["ALTER", "CREATE", "RENAME"]),
+            may_change_session: may(&["FLUSH", "LOCK", "USE", "sql_log_bin", "wsrep_on"]),
+            leading_sets,
+            first,
         }
     }
+}
+
+fn begins_with_ddl(sql: &str) -> bool {
+    let mut tokens = tokens(sql);
+    let [verb, object] = [(); 2].map(|()| tokens.next().unwrap_or_default());
+    is(verb, &["ALTER", "CREATE", "DROP", "RENAME"]) && !is(object, &["TEMPORARY"])
 }
 
 impl Kind {
@@ -99,12 +119,12 @@ fn words(sql: &str) -> impl Iterator<Item = &str> {
         .filter(|word| !word.is_empty())
 }
 
-/// A stand-in for a connection, which sends nothing and keeps the outline of each batch that it receives.
-struct Reader(Vec<Outline>);
+/// A stand-in for a connection, which sends nothing and keeps the outline of the batch that it receives.
+struct Reader(Option<Outline>);
 
 impl SimpleConnection for Reader {
     fn batch_execute(&mut self, sql: &str) -> QueryResult<()> {
-        self.0.push(Outline::of(sql));
+        self.0 = Some(Outline::of(sql));
         Ok(())
     }
 }
@@ -125,12 +145,18 @@ mod tests {
 
     #[test]
     fn a_rollback_is_found_in_any_spelling_but_not_in_a_name_or_a_line_of_comment() {
-        for sql in ["DO 1;rollback", "/*!50700ROLLBACK*/", "DO 1;\r\nCall p()", "EXECUTE s"] {
-            assert!(Outline::of(sql).may_roll_back, "{sql}");
+        for sql in ["DO 1;rollback", "/*!50700ROLLBACK*/", "DO 1;\r\nCall p()", "EXECUTE s", "DO '\n# a'; ROLLBACK"] {
+            assert!(!Outline::of(sql).needs_witness, "{sql}");
         }
         for sql in ["UPDATE rollback_log SET a = 1", "-- No rollback.\nDO 1", "UPDATE calls SET a = 1"] {
-            assert!(!Outline::of(sql).may_roll_back, "{sql}");
+            assert!(Outline::of(sql).needs_witness, "{sql}");
         }
+    }
+
+    #[test]
+    fn a_file_that_begins_with_ddl_needs_no_witness_unless_its_table_is_temporary() {
+        assert!(!Outline::of("-- New.\nalter table a ADD b INT; UPDATE a SET b = 1").needs_witness);
+        assert!(Outline::of("CREATE TEMPORARY TABLE a (b INT); UPDATE c SET d = 1").needs_witness);
     }
 
     #[test]

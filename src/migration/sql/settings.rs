@@ -59,10 +59,10 @@ impl Settings {
     /// read.
     pub(crate) async fn restore<D: Driver<C>, C>(&self, conn: &mut C) -> QueryResult<()> {
         batch_with_retry::<D, C>(conn, "UNLOCK TABLES").await?;
-        // Restore `sql_select_limit` first, because it also limits the rows of `SHOW SESSION VARIABLES`.
-        if let Some((name, value)) = self.variables.get_key_value("sql_select_limit") {
-            set::<D, C>(conn, name, value).await?;
-        }
+        // Restore these variables first, because they also limit `SHOW SESSION VARIABLES`.
+        let limit = |name| format!("{name} = {}", self.variables.get(name).map_or("DEFAULT", String::as_str));
+        let limits = ["max_join_size", "sql_select_limit"].map(limit).join(", ");
+        batch_with_retry::<D, C>(conn, &format!("SET {limits}")).await?;
         let now = Self::read::<D, C>(conn).await?;
         for (name, value) in &self.variables {
             if now.variables.get(name) != Some(value) && !NOT_SETTINGS.contains(&name.as_str()) {

@@ -5,13 +5,17 @@
 //! Unix time at which the attempt began, and the migration's version. The prefix sorts after the versions, so Diesel's
 //! own tools fail to revert a mark instead of reverting the migration below it.
 //!
-//! If the migration has a transaction, a second row is committed with the mark. This *witness* has the prefix
-//! `zz-uncommitted-`, and the transaction's first write deletes it. Whatever commits a part of the migration therefore
-//! also removes the witness. If the witness outlives its session, the server has rolled the transaction back.
+//! A second row may be committed with the mark. This *witness* has the prefix `zz-uncommitted-`, and the first write of
+//! the migration's transaction deletes it. Whatever commits a part of the migration therefore also removes the witness.
+//! If the witness outlives its session, the server has rolled the transaction back.
 //!
-//! Other releases of this crate read these rows, so their form is a stored format.
+//! Other releases of this crate read these rows, so their form is a stored format. The module `migration` writes
+//! the rows, and `operator` reports them.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::{
+    fmt,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
 
 use diesel::{
     backend::Backend,
@@ -19,69 +23,101 @@ use diesel::{
 };
 use sha2::{Digest, Sha256};
 
-use super::step::Step;
+use crate::timestamp::format_time;
 
+pub(crate) const TABLE: &str = "__diesel_schema_migrations";
+pub(crate) const REPAIR_GUIDE: &str = "docs/migrations.md#repairing-a-failed-migration in diesel-named-lock";
 const MARK_PREFIX: &str = "zz-unfinished-";
 const WITNESS_PREFIX: &str = "zz-uncommitted-";
 /// The number of characters that the longest row leaves for the version, in Diesel's column of 50 characters.
 const ROOM_FOR_VERSION: usize = 19;
 
+/// Whether a migration was being run or reverted when it failed. It is displayed as `run` or `revert`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Step {
+    /// The migration was being run (its `up.sql`).
+    Run,
+    /// The migration was being reverted (its `down.sql`).
+    Revert,
+}
+
+impl Step {
+    fn direction(self) -> &'static str {
+        if self == Self::Run { "up" } else { "down" }
+    }
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if *self == Self::Run { "run" } else { "revert" })
+    }
+}
+
 /// Identifies one attempt to run or revert a migration. Its rows contain only ASCII letters, digits and `-`, so SQL can
 /// quote them without escaping.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Mark {
-    pub(super) step: Step,
+pub(crate) struct Mark {
+    pub(crate) step: Step,
     /// The Unix time in seconds, by the client's clock, because its purpose is to find the attempt in the client's
     /// log.
     began: u32,
     /// The migration's version, in the form that [`abbreviate`] returns.
-    pub(super) version: String,
+    pub(crate) version: String,
 }
 
 impl Mark {
-    pub(super) fn new(step: Step, version: &MigrationVersion<'_>) -> Self {
+    pub(crate) fn new(step: Step, version: &MigrationVersion<'_>) -> Self {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         Self { step, began: now.as_secs().try_into().unwrap_or(u32::MAX), version: abbreviate(version) }
     }
 
     fn parse(row: &str, prefix: &str) -> Option<Self> {
         let (direction, rest) = row.strip_prefix(prefix)?.split_once('-')?;
-        let step = [Step::Run, Step::Revert].into_iter().find(|&step| direction_of(step) == direction)?;
+        let step = [Step::Run, Step::Revert].into_iter().find(|&step| step.direction() == direction)?;
         let (began, version) = rest.split_once('-')?;
         let is_plain = version.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
         is_plain.then_some(Self { step, began: began.parse().ok()?, version: version.into() })
     }
 
-    pub(super) fn row(&self) -> String {
+    pub(crate) fn row(&self) -> String {
         self.row_with(MARK_PREFIX)
     }
 
-    pub(super) fn witness_row(&self) -> String {
+    pub(crate) fn witness_row(&self) -> String {
         self.row_with(WITNESS_PREFIX)
     }
 
-    pub(super) fn rows(&self) -> [String; 2] {
+    pub(crate) fn rows(&self) -> [String; 2] {
         [self.row(), self.witness_row()]
     }
 
     fn row_with(&self, prefix: &str) -> String {
-        format!("{prefix}{}-{}-{}", direction_of(self.step), self.began, self.version)
+        format!("{prefix}{}-{}-{}", self.step.direction(), self.began, self.version)
     }
 
-    pub(super) fn began(&self) -> SystemTime {
+    pub(crate) fn began(&self) -> SystemTime {
         UNIX_EPOCH + Duration::from_secs(self.began.into())
     }
 
-    pub(super) fn is_for(&self, version: &MigrationVersion<'_>) -> bool {
+    pub(crate) fn is_for(&self, version: &MigrationVersion<'_>) -> bool {
         self.version == abbreviate(version)
+    }
+
+    /// Returns the statement with which a user clears the mark.
+    pub(crate) fn clearing_statement(&self) -> String {
+        format!("DELETE FROM {TABLE} WHERE version = '{}'", self.row())
     }
 }
 
-fn direction_of(step: Step) -> &'static str {
-    match step {
-        Step::Run => "up",
-        Step::Revert => "down",
-    }
+/// Returns the two halves of the message about an unfinished attempt: what has happened, and what to do.
+pub(crate) fn describe(step: Step, migration: &str, began: SystemTime, clear: &str) -> [String; 2] {
+    let began = format_time(began);
+    [
+        format!(
+            "the attempt to {step} {migration} that began at {began} did not finish, and may have partly taken effect"
+        ),
+        format!("look for its error in the logs from that time, and follow {REPAIR_GUIDE}, which ends with: {clear}"),
+    ]
 }
 
 /// Returns the version itself if it is short and alphanumeric, as those of Diesel's CLI are, and otherwise a hash.
@@ -96,19 +132,19 @@ fn abbreviate(version: &MigrationVersion<'_>) -> String {
 
 /// The rows of Diesel's table, sorted by their meaning.
 #[derive(Default)]
-pub(super) struct History {
+pub(crate) struct History {
     /// The recorded versions, in the order of the rows.
-    pub(super) applied: Vec<MigrationVersion<'static>>,
+    pub(crate) applied: Vec<MigrationVersion<'static>>,
     /// The marks of the attempts whose result is not recorded.
-    pub(super) unfinished: Vec<Mark>,
+    pub(crate) unfinished: Vec<Mark>,
     /// Those of the `unfinished` marks whose witness still exists.
-    pub(super) uncommitted: Vec<Mark>,
+    pub(crate) uncommitted: Vec<Mark>,
     /// The rows that have become obsolete: marks whose result is recorded, and witnesses without a mark.
-    pub(super) leftovers: Vec<String>,
+    pub(crate) leftovers: Vec<String>,
 }
 
 impl History {
-    pub(super) fn new(rows: Vec<MigrationVersion<'static>>) -> Self {
+    pub(crate) fn new(rows: Vec<MigrationVersion<'static>>) -> Self {
         let (mut history, mut marks, mut witnesses) = (Self::default(), Vec::new(), Vec::new());
         for row in rows {
             let text = row.to_string();
@@ -136,7 +172,7 @@ impl History {
         history
     }
 
-    pub(super) fn is_unfinished_in<DB: Backend>(&self, migrations: &[Box<dyn Migration<DB>>]) -> bool {
+    pub(crate) fn is_unfinished_in<DB: Backend>(&self, migrations: &[Box<dyn Migration<DB>>]) -> bool {
         self.unfinished.iter().any(|mark| migrations.iter().any(|migration| mark.is_for(&migration.name().version())))
     }
 }
