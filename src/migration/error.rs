@@ -36,8 +36,8 @@ use crate::{
 pub enum MigrationError {
     /// The lock was not acquired. No migration has run, and nothing is held. If you call the free functions inside your
     /// own section, this error can also mean that the lock was lost, so check the variant of the [`NamedLockError`].
-    #[error(transparent)]
-    Lock(#[from] NamedLockError),
+    #[error("{}", explain(.0))]
+    Lock(NamedLockError),
 
     /// No database is selected on this connection, so there is nothing to migrate. Nothing has run.
     #[error("no database is selected on this connection: name the database to migrate in its URL")]
@@ -189,6 +189,23 @@ impl MigrationError {
             ));
         }
     }
+}
+
+impl From<NamedLockError> for MigrationError {
+    fn from(error: NamedLockError) -> Self {
+        Self::Lock(error)
+    }
+}
+
+/// Returns the message of `error`, with advice that suits the methods of `MigrationExt`, which take no options.
+fn explain(error: &NamedLockError) -> String {
+    let NamedLockError::ReadOnly { name, .. } = error else { return error.to_string() };
+    format!(
+        "named lock `{}` was refused because the server is read-only: migrate on a new connection to the primary; to \
+         migrate here with a privileged account, call a function such as `migration::run_pending` under \
+         `migration::database_lock(conn)?.allow_read_only()`",
+        name.escaped()
+    )
 }
 
 /// Shows the message, because `unwrap` and `?` in `main` print nothing else.

@@ -168,6 +168,9 @@ fn on_another_server_that_is_read_only_only_a_lock_that_allows_it_migrates() {
     conn.batch_execute("SET GLOBAL read_only = 1").unwrap();
     let refused = conn.run_pending_migrations_locked(source(&folder), AMPLE_TIME);
     assert_matches!(refused, Err(MigrationError::Lock(NamedLockError::ReadOnly { .. })));
+    let message = refused.unwrap_err().to_string();
+    let advice = "`migration::run_pending` under `migration::database_lock(conn)?.allow_read_only()`";
+    assert!(message.contains(advice) && message.contains("diesel-migrations:test"), "{message}");
     let lock = migration::database_lock(&mut conn).unwrap().allow_read_only();
     assert_eq!(lock.run(&mut conn, |conn| migration::run_pending(conn, source(&folder))).unwrap().len(), 3);
     assert_eq!(conn.run_pending_migrations_locked(source(&folder), AMPLE_TIME).unwrap(), []);
