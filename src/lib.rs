@@ -148,7 +148,7 @@ pub mod fence;
 pub mod job;
 pub mod leadership;
 mod lock;
-#[cfg(feature = "migrations")]
+#[cfg(any(feature = "migrations", feature = "operator"))]
 mod mark;
 #[cfg(feature = "migrations")]
 pub mod migration;
@@ -170,7 +170,7 @@ mod section;
 mod session;
 mod statement;
 mod time;
-#[cfg(any(feature = "job", feature = "migrations"))]
+#[cfg(any(feature = "job", feature = "migrations", feature = "operator"))]
 mod timestamp;
 
 // This export is only for the program `named-lock`, and is not part of the API.
