@@ -52,8 +52,8 @@ pub struct Finding {
 pub enum Severity {
     /// The finding is only informational.
     Info,
-    /// Sections are exclusive, but some of them will fail unnecessarily. This severity is also used if a check could
-    /// not be completed.
+    /// Sections are exclusive, but some of them will fail unnecessarily. This severity is also used for an unfinished
+    /// migration, and if a check could not be completed.
     Warning,
     /// **Sections may not be exclusive on this server.**
     Danger,
@@ -88,6 +88,11 @@ pub enum Topic {
     Proxy,
     /// A table of this crate in the current database needs an upgrade.
     TableFormat,
+    /// A migration in the current database has stopped halfway, and may need a
+    /// [repair](crate::docs::migrations#repairing-a-failed-migration). The check needs autocommit, and `SELECT` on
+    /// Diesel's table. It takes a migration for stopped if this server's migration lock is free, so it also reports one
+    /// that is still running under another lock.
+    UnfinishedMigration,
 }
 
 impl ServerReport {

@@ -34,6 +34,32 @@ fn the_exit_status_reflects_the_most_severe_finding() {
     assert_doctor_reports(&server, 2, "CRITICAL");
 }
 
+#[cfg(feature = "migrations")]
+#[test]
+fn the_mark_of_an_unfinished_migration_is_a_warning_until_it_is_cleared() {
+    use std::fs;
+
+    use diesel_migrations::FileBasedMigrations;
+    use diesel_named_lock::migration;
+
+    let server = private_server();
+    let (mut conn, folder) = (connect_to(&server), tempfile::tempdir().expect("a folder"));
+    fs::create_dir(folder.path().join("2_half")).expect("a folder");
+    fs::write(folder.path().join("2_half/up.sql"), "CREATE TABLE half (id INT); NONSENSE").expect("a file");
+    let source = FileBasedMigrations::from_path(folder.path()).expect("a source");
+    let [_, refusal] = [(); 2].map(|()| migration::run_pending(&mut conn, source.clone()).expect_err("a failure"));
+
+    let text = finish(tool_at(server.url(), &["doctor"]));
+    assert_eq!(text.status, 1, "{}", text.stdout);
+    let refusal = refusal.to_string();
+    let (_, time_and_advice) = refusal.split_once("(version 2)").expect(&refusal);
+    assert!(time_and_advice.split("; ").all(|part| text.stdout.contains(part)), "{}", text.stdout);
+
+    let (_, clear) = text.stdout.lines().find_map(|line| line.split_once("ends with: ")).expect("a statement");
+    conn.batch_execute(clear).expect(clear);
+    assert_doctor_reports(&server, 0, "OK");
+}
+
 #[test]
 fn an_unreachable_server_is_reported_as_unknown() {
     let nowhere = "mysql://nobody@127.0.0.1:1/nowhere";

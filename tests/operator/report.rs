@@ -4,7 +4,7 @@ use std::thread;
 
 use diesel::{connection::SimpleConnection, r2d2::Pool};
 use diesel_named_lock::{
-    NamedLockError,
+    LockName, NamedLockError,
     operator::{Finding, Product, ServerReport, Severity, Topic, named_locks, server_report},
     pool::NamedLockPool,
 };
@@ -12,6 +12,7 @@ use diesel_named_lock::{
 use testkit::{
     clusters::{connect_to, start},
     common::*,
+    database::database,
 };
 
 use crate::fixture::*;
@@ -25,6 +26,25 @@ pub fn assert_finding(report: &ServerReport, topic: Topic, severity: Severity, w
     let found = findings_on(report, topic);
     let matches = |finding: &&Finding| finding.severity == severity && finding.to_string().contains(what);
     assert!(found.iter().any(matches), "no {severity} on {topic:?} with {what:?} in:\n{report}");
+}
+
+#[test]
+fn a_mark_is_reported_only_if_its_migration_is_neither_running_nor_recorded() {
+    let database = database();
+    let mut conn = database.connect();
+    let create = "CREATE TABLE __diesel_schema_migrations (version VARCHAR(50) PRIMARY KEY)";
+    let insert = "INSERT INTO __diesel_schema_migrations VALUES";
+    conn.batch_execute(&format!("{create}; {insert} ('1'), ('zz-unfinished-up-1799139142-2')")).unwrap();
+    let event = "run a migration (version 2) that began at 2027-01-05T08:52:22Z";
+    assert_finding(&server_report(&mut conn).unwrap(), Topic::UnfinishedMigration, Severity::Warning, event);
+
+    let is_reported = |conn: &mut _| !findings_on(&server_report(conn).unwrap(), Topic::UnfinishedMigration).is_empty();
+    let lock = LockName::for_migrations(&database.name).to_string();
+    let mut migrating = hold_elsewhere(&lock);
+    assert!(!is_reported(&mut conn));
+    release_lock(&mut migrating.conn, &lock);
+    conn.batch_execute(&format!("{insert} ('2')")).unwrap();
+    assert!(!is_reported(&mut conn));
 }
 
 #[test]

@@ -13,6 +13,7 @@ use super::{
     report::{Finding, Product, ServerReport, Severity, Topic},
     sql::facts::{Facts, OutdatedTable, Variables},
 };
+use crate::mark::{self, Mark};
 
 /// We assume that a section may leave its connection unused for this long. The diagnosis warns about any idle timeout
 /// that is shorter.
@@ -35,6 +36,7 @@ pub(crate) fn report(facts: Facts) -> ServerReport {
         statement_limits,
         proxy,
         outdated_tables,
+        unfinished_migrations,
     ];
     let mut findings: Vec<Finding> = checks.iter().flat_map(|check| check(&facts)).collect();
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
@@ -135,6 +137,16 @@ fn outdated_tables(facts: &Facts) -> Vec<Finding> {
         finding(Topic::TableFormat, Severity::Warning, format!("The table `{name}` {meaning}."), advice)
     };
     facts.outdated_tables.iter().map(describe).collect()
+}
+
+fn unfinished_migrations(facts: &Facts) -> Vec<Finding> {
+    let describe = |mark: &Mark| {
+        let migration = format!("a migration (version {})", mark.version);
+        let [event, advice] = mark::describe(mark.step, &migration, mark.began(), &mark.clearing_statement());
+        let meaning = format!("The application may fail to start, because {event}.");
+        finding(Topic::UnfinishedMigration, Severity::Warning, meaning, format!("To repair it, {advice}"))
+    };
+    facts.unfinished_migrations.iter().map(describe).collect()
 }
 
 fn several_locks(facts: &Facts) -> Vec<Finding> {

@@ -17,6 +17,7 @@ fn facts(version: &str, variables: &[(&str, &str)]) -> Facts {
         servers: Vec::new(),
         via_router: false,
         outdated_tables: Vec::new(),
+        unfinished_migrations: Vec::new(),
     }
 }
 

@@ -8,9 +8,10 @@ use diesel::{
     sql_types::{BigInt, Bool, Nullable, Text, Unsigned},
 };
 
-use super::{Privilege, Version, query_optional, query_privileged, query_rows, version};
+use super::{Privilege, Version, marks, query_optional, query_privileged, query_rows, version};
 use crate::{
     driver::{Driver, abort::is_abort},
+    mark::Mark,
     operator::error::OperatorError,
 };
 
@@ -42,6 +43,8 @@ pub(crate) struct Facts {
     pub(crate) via_router: bool,
     /// The crate's tables in the current database that are not known to have the current format.
     pub(crate) outdated_tables: Vec<OutdatedTable>,
+    /// The marks of the migrations in the current database that have stopped without a result.
+    pub(crate) unfinished_migrations: Vec<Mark>,
 }
 
 #[derive(QueryableByName)]
@@ -87,6 +90,7 @@ pub(crate) async fn gather<D: Driver<C>, C>(conn: &mut C) -> QueryResult<Facts> 
     let servers = servers::<D, C>(conn, &variables).await?;
     let via_router = via_router::<D, C>(conn).await?;
     let outdated_tables = outdated_tables::<D, C>(conn).await?;
+    let unfinished_migrations = marks::unfinished::<D, C>(conn, &variables).await?;
     let version = version.into_string();
     Ok(Facts {
         version,
@@ -99,6 +103,7 @@ pub(crate) async fn gather<D: Driver<C>, C>(conn: &mut C) -> QueryResult<Facts> 
         servers,
         via_router,
         outdated_tables,
+        unfinished_migrations,
     })
 }
 

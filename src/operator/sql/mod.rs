@@ -5,6 +5,7 @@
 //! the missing `GRANT`.
 
 pub(crate) mod facts;
+mod marks;
 pub(crate) mod named_locks;
 
 use diesel::{
