@@ -45,6 +45,14 @@ fn the_refusal_names_the_migration_the_direction_and_the_time_also_in_its_debug_
 }
 
 #[test]
+fn the_guides_query_for_the_version_of_the_schema_skips_a_mark_and_its_witness() {
+    let shop = Shop::new(&[], &[]);
+    shop.kill_after(&[TO_CENTS]);
+    let query = format!("SELECT CAST(({}) AS SIGNED) AS number", guides_sql("SELECT MAX(version)"));
+    assert_eq!((applied(&shop.database).len(), number(&mut shop.database.connect(), &query)), (3, Some(1)));
+}
+
+#[test]
 fn a_run_that_is_undone_runs_again() {
     let shop = Shop::new(&[TO_CENTS, ADD_KEY], &[]);
     shop.run().unwrap_err();
