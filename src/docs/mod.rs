@@ -3,6 +3,8 @@
 //!
 // The Markdown pages link to each other by file name, which does not work in rustdoc. `links.md` defines the same link
 // labels with modules as their targets. It is included before each page, because the first definition of a label wins.
+// A label such as `[jobs]` also names a module here, but the Markdown files still need its definition.
+#![allow(rustdoc::redundant_explicit_links)]
 #![doc = include_str!("links.md")]
 #![doc = include_str!("../../docs/methods.md")]
 
