@@ -28,7 +28,9 @@ lock on a connection from its own pool, so it needs a second checkout for the qu
 value is the elapsed time divided by the number of requests."""
 
 MIGRATIONS = """\
-Each migration updates one row, through the Unix socket. The server flushes each commit to the disk."""
+Four of five migrations create or alter a table. The tables are empty, so real migrations take longer, while the mark
+costs the same. All migrations run through the Unix socket. The server flushes each commit to the disk, and MySQL also
+writes its binary log."""
 
 MONITORING = """\
 These are the times of `SingletonJob::alarms`, for a job with one key that was given up. The index is the ledger's
@@ -57,7 +59,9 @@ PAGE = {
     "The same, 1 ms a round trip": "",
     "Quorum, 1 ms a round trip": "",
     "100 sessions, 3 permits, 5 ms of work": PERMITS,
-    "500 migrations": MIGRATIONS,
+    "100 migrations of a schema": MIGRATIONS,
+    "100 migrations that each update one row": "",
+    "A start with 100 migrations and none pending": "",
     "Monitoring a job with many keys": MONITORING,
 }
 

@@ -39,7 +39,7 @@ pub fn measure() -> Vec<Figure> {
     let tables = [
         ("100 migrations that each update one row", &updates, EMPTY_DATABASE, MIGRATIONS, 15),
         ("100 migrations of a schema", &schema, EMPTY_DATABASE, MIGRATIONS, 15),
-        ("A start with nothing pending", &schema, "USE shop", 0, 101),
+        ("A start with 100 migrations and none pending", &schema, "USE shop", 0, 101),
     ];
     let measure_table = |(title, folder, set_up, pending, rounds): (&'static str, &TempDir, &str, usize, usize)| {
         let milliseconds = |(_, migrate): (_, Migrate)| {
