@@ -12,8 +12,21 @@ use testkit::{
 
 pub const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/scripts");
 
-pub const SUBCOMMANDS: [&str; 12] =
-    ["run", "list", "top", "doctor", "break", "holder", "quorum", "jobs", "make-due", "init", "man", "completions"];
+pub const SUBCOMMANDS: [&str; 13] = [
+    "run",
+    "list",
+    "top",
+    "doctor",
+    "break",
+    "holder",
+    "quorum",
+    "jobs",
+    "make-due",
+    "mark-done",
+    "init",
+    "man",
+    "completions",
+];
 
 /// Returns a command that runs `named-lock` against the shared test server.
 pub fn tool(arguments: &[&str]) -> Command {

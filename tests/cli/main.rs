@@ -23,6 +23,7 @@ mod listing;
 mod login;
 mod make_due;
 mod manual;
+mod mark_done;
 mod monitor;
 mod option_files;
 mod outages;

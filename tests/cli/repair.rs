@@ -1,11 +1,7 @@
 //! Follows the advice that the program's messages and the guides give for jobs and missing tables.
 
 use diesel::connection::SimpleConnection;
-use testkit::{
-    common::{get_lock, release_lock},
-    manual::*,
-    program::Program,
-};
+use testkit::{manual::*, program::Program};
 
 use crate::{fixture::*, run_as_job::Job};
 
@@ -62,8 +58,8 @@ fn the_advised_limit_for_a_job_on_weekdays_raises_no_alarm_until_monday() {
 }
 
 #[test]
-fn running_true_records_a_success_that_was_not_recorded() {
-    for once in ["--once-for v1", "--once-per 36500d"] {
+fn the_advice_for_a_success_that_was_not_recorded_keeps_the_job_from_running_again() {
+    for (once, key) in [("--once-for v1", "--once-for v1"), ("--once-per 36500d", "")] {
         let (job, options) = (Job::new(), format!("{once} --retry-backoff 1h --max-attempts 2"));
         let (mut running, mut conn) = (job.start_running(&options), job.0.connect());
         conn.batch_execute("RENAME TABLE named_lock_ledger TO moved").unwrap();
@@ -71,20 +67,11 @@ fn running_true_records_a_success_that_was_not_recorded() {
         assert_eq!(ended.status, 76);
         assert_one_message(&ended.stderr, "the job may run again");
         assert_short(&ended.stderr);
-        let advice = ["the command `true`, add `-n`", "`-w`, `-E`, `-q`, `--retry-backoff` and `--max-attempts`"];
-        assert_guide_says(&ended.stderr, &advice);
+        assert_one_message(&ended.stderr, "unless `jobs` shows the success, record it with `mark-done`");
         conn.batch_execute("RENAME TABLE moved TO named_lock_ledger").unwrap();
-        let record = format!("{once} -n true");
-        // A wait for the lock could last into the next period, and `-E 0` would hide that nothing was recorded.
-        assert_eq!(get_lock(&mut conn, &job.0.name, 60), Some(1));
-        let busy = job.start("run", &record).finish();
-        assert_eq!(busy.status, 75);
-        assert_one_message(&busy.stderr, "held by");
-        release_lock(&mut conn, &job.0.name);
-        assert_guide_says(&ended.stderr, &["`named-lock jobs NAME`, shows the run as succeeded"]);
         let is_recorded = || job.start("jobs", "").finish().stdout.contains("succeeded");
         assert!(!is_recorded());
-        job.assert_run(&record, 0, "");
+        assert_eq!(job.start("mark-done", key).status(), 0);
         assert!(is_recorded());
         job.assert_run(&format!("{options} --done-exit-code 9 echo ran"), 9, "");
     }

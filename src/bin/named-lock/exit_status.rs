@@ -47,7 +47,8 @@ Exit status (for the statuses of `run` and `doctor`, see their --help):
       `make-due` found no recorded run
   64  the command line is wrong, or names no server
   69  the server can't be reached, or refused the login or a query
-  74  the output can't be written";
+  74  the output can't be written
+  75  `make-due` or `mark-done` changed nothing, because a run is in progress";
 
 pub const RUN_HELP: &str = "\
 Exit status: the command's own status, 128 + N if signal N killed the command, or one of these:

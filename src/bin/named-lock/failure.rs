@@ -8,8 +8,7 @@ use diesel_named_lock::{LockName, NamedLockError, job::JobError};
 use crate::{exit_status, output::print_stderr};
 
 /// The risk and the advice for a job whose command has succeeded, but whose success may be missing from the ledger.
-pub const RECORD_SUCCESS: &str =
-    "the job may run again; to prevent that, see docs/jobs.md#recording-a-success-by-hand in diesel-named-lock";
+pub const RECORD_SUCCESS: &str = "the job may run again; unless `jobs` shows the success, record it with `mark-done`";
 
 /// The message and the exit status with which the program ends when it can't do what the user asked for.
 #[derive(Debug, PartialEq, thiserror::Error)]
@@ -77,14 +76,16 @@ impl From<JobError> for Failure {
     fn from(error: JobError) -> Self {
         match error {
             JobError::Lock(error) => error.into(),
-            JobError::GivenUp { job, key, attempts, .. } => {
+            JobError::GivenUp { job, key, attempts, committed_early, .. } => {
                 let what = if key.is_some() { "key" } else { "period" };
-                let text = format!(
-                    "job `{job}` has failed for this {what}, and is given up after attempt {attempts} (--max-attempts)"
-                );
+                let reason = match committed_early {
+                    true => "with a part of its work committed; check the data, then use `make-due` or `mark-done`",
+                    false => &format!("after attempt {attempts} (--max-attempts)"),
+                };
+                let text = format!("job `{job}` has failed for this {what}, and is given up {reason}");
                 Self { status: exit_status::NOT_ACQUIRED, text }
             }
-            JobError::OtherKeyRunning { .. } | JobError::OtherWorkRunning { .. } => {
+            JobError::OtherKeyRunning { .. } | JobError::OtherWorkRunning { .. } | JobError::RunInProgress { .. } => {
                 Self { status: exit_status::NOT_ACQUIRED, text: error.to_string() }
             }
             JobError::NoLedger { job, .. } => Self::no_ledger(format!("job `{job}`"), "SELECT, INSERT, UPDATE"),

@@ -143,12 +143,17 @@ fn to_json(LedgerEntry { job, key, status, .. }: &LedgerEntry) -> Value {
         "last_success": status.last_success.map(format_time),
         "failures": status.failures,
         "given_up": status.given_up,
+        "committed_early": status.committed_early,
     })
 }
 
 fn row(LedgerEntry { job, key, status, .. }: &LedgerEntry) -> [String; 7] {
     let (state, ended, error) = describe(&status.state);
-    let given_up = if status.given_up { " (given up)" } else { "" };
+    let given_up = match (status.given_up, status.committed_early) {
+        (true, true) => " (given up, partly committed)",
+        (true, false) => " (given up)",
+        (false, _) => "",
+    };
     [
         job.clone(),
         key.clone().unwrap_or_default(),

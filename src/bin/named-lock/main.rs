@@ -26,7 +26,7 @@ mod jobs;
 mod json;
 mod list;
 mod lock_rows;
-mod make_due;
+mod maintenance;
 mod manual;
 mod options;
 mod output;
@@ -88,7 +88,8 @@ fn dispatch(action: &Action) -> Result<u8, Failure> {
         Action::Holder(options) => on_runtime(holder::holder(options)),
         Action::Quorum(options) => on_runtime(quorum::quorum(options)),
         Action::Jobs(options) => on_runtime(jobs::jobs(options)),
-        Action::MakeDue(options) => on_runtime(make_due::make_due(options)),
+        Action::MakeDue(options) => on_runtime(maintenance::make_due(options)),
+        Action::MarkDone(options) => on_runtime(maintenance::mark_done(options)),
         Action::Init(options) => on_runtime(init::init(options)),
         Action::Man { command } => manual::man(command.as_deref()),
         Action::Completions { shell } => manual::completions(*shell),

@@ -11,7 +11,7 @@ use crate::{
     failure::Failure,
     holder::HolderOptions,
     jobs::JobsOptions,
-    make_due::MakeDueOptions,
+    maintenance::{MakeDueOptions, MarkDoneOptions},
     run::{RunOptions, unquoted_script},
     server::{Credentials, Node, ServerOptions, nodes},
     values::positional_name,
@@ -62,6 +62,7 @@ pub enum Action {
     Quorum(QuorumOptions),
     Jobs(JobsOptions),
     MakeDue(MakeDueOptions),
+    MarkDone(MarkDoneOptions),
     Init(InitOptions),
     /// Prints a manual page: `named-lock man run | man -l -`
     Man {

@@ -208,7 +208,7 @@ impl Attempt<'_> {
             Err(RunError::Work(failure)) => Err(failure),
             Err(RunError::Lock(error) | RunError::Job(JobError::Lock(error))) => Err(self.lock_failure(error)),
             // A period that is given up counts as not due, because the next period has new attempts.
-            Err(RunError::Job(error @ JobError::GivenUp { key: None, .. })) => {
+            Err(RunError::Job(error @ JobError::GivenUp { key: None, committed_early: false, .. })) => {
                 return Err(NotRun::Skipped(Failure::from(error).text));
             }
             Err(RunError::Job(error)) => Err(error.into()),
@@ -341,9 +341,6 @@ impl Attempt<'_> {
     }
 }
 
-const RETRY_AFTER_LOSS: &str = "; the job may run again, unless you follow docs/jobs.md#recording-a-success-by-hand in \
-                                diesel-named-lock";
-
 /// Prints any error that occurred while running the command or releasing the lock, and returns the program's exit
 /// status.
 fn report(command_outcome: CommandOutcome, released: Result<(), Failure>, options: &RunOptions) -> u8 {
@@ -357,7 +354,7 @@ fn report(command_outcome: CommandOutcome, released: Result<(), Failure>, option
         // as a slot of the shared lock or a hash.
         _ => {
             let name = options.name();
-            let retry = if status == 0 && options.job.is_given() { RETRY_AFTER_LOSS } else { "" };
+            let retry = if status == 0 && options.job.is_given() { &format!("; {RECORD_SUCCESS}") } else { "" };
             let overlap = "the command has run, but another one may have overlapped with it";
             report_loss(&format!("named lock `{name}` was lost: {overlap}{retry}"), status)
         }

@@ -1,0 +1,84 @@
+//! Tests `named-lock mark-done`, which records a success without running anything.
+
+use diesel::connection::SimpleConnection;
+use diesel_named_lock::job::{JobError, SingletonJob};
+
+use crate::{fixture::*, run_as_job::Job};
+
+#[track_caller]
+fn mark_done(job: &Job, options: &str) -> String {
+    let marked = job.start("mark-done", options).finish();
+    assert_eq!((marked.status, &*marked.stderr), (0, ""));
+    marked.stdout
+}
+
+#[test]
+fn a_period_or_key_that_is_given_up_counts_as_done_and_its_alarm_ends() {
+    for (once, key) in [("--once-per 36500d", ""), ("--once-for a", "--once-for a")] {
+        let (job, options) = (Job::new(), format!("{once} --retry-backoff 1d --max-attempts 1"));
+        let monitoring = || job.start("jobs", "--success-within 1h").status();
+        job.assert_run(&format!("{options} false"), 1, "");
+        assert_eq!(monitoring(), 2);
+        assert!(mark_done(&job, key).contains("is marked as done"));
+        assert_eq!(monitoring(), 0);
+        job.assert_run(&format!("{options} --done-exit-code 9 echo ran"), 9, "");
+    }
+}
+
+#[test]
+fn after_a_failure_in_an_earlier_period_the_current_period_stays_due() {
+    let job = Job::new();
+    job.assert_run("--once-per 1d false", 1, "");
+    job.let_hours_pass(24);
+    assert!(mark_done(&job, "").contains("for the period of its last run"));
+    job.assert_run("--once-per 1d echo ran", 0, "ran");
+}
+
+#[test]
+fn after_a_success_in_an_earlier_period_the_current_period_is_marked() {
+    let job = Job::new();
+    job.assert_run("--once-per 3650d true", 0, "");
+    job.let_hours_pass(3650 * 24);
+    assert!(mark_done(&job, "").contains("for the current period"));
+    job.assert_run("--once-per 3650d echo ran", 75, "");
+}
+
+#[test]
+fn nothing_is_recorded_while_a_run_is_in_progress() {
+    let job = Job::new();
+    let mut running = job.start("run", "--once-for a -c 'echo ready; cat; false'");
+    running.stdout.wait_for("ready");
+    assert_failure(&job.start("mark-done", "--once-for a").finish(), 75, "try again when that run has ended");
+    assert_eq!(running.finish().status, 1);
+    job.assert_run("--once-for a echo ran", 0, "ran");
+}
+
+#[test]
+fn a_key_that_has_never_run_is_marked_with_a_reminder_to_check_its_spelling() {
+    let job = Job::new();
+    assert!(mark_done(&job, "--once-for a").contains("check the spelling"));
+    job.assert_run("--once-for a echo ran", 75, "");
+}
+
+#[test]
+fn without_a_key_the_message_says_that_the_keys_of_the_job_stay_as_they_are() {
+    let job = Job::new();
+    job.assert_run("--once-for a false", 1, "");
+    assert!(mark_done(&job, "").contains("add --once-for KEY"));
+    job.assert_run("--once-for a echo ran", 0, "ran");
+}
+
+#[test]
+fn an_applications_partly_committed_run_is_shown_and_is_not_repeated_until_it_is_settled() {
+    let job = Job::new();
+    let singleton = SingletonJob::new(&job.0.name).unwrap().once_for("a");
+    let failed = singleton.run_transaction(&mut job.0.connect(), |conn| -> Result<(), JobError> {
+        Ok(conn.batch_execute("CREATE TABLE report (id INT PRIMARY KEY)").and(conn.batch_execute("DO missing()"))?)
+    });
+    std::assert_matches!(failed, Err(JobError::CommittedEarly { .. }));
+    assert!(job.start("jobs", "").finish().stdout.contains("(given up, partly committed)"));
+    assert!(job.start("jobs", "--json").finish().stdout.contains("\"committed_early\": true"));
+    assert_one_message(&job.assert_run("-E0 --once-for a echo ran", 75, ""), "`make-due` or `mark-done`");
+    mark_done(&job, "--once-for a");
+    job.assert_run("--once-for a --done-exit-code 9 echo ran", 9, "");
+}
