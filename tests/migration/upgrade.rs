@@ -170,10 +170,10 @@ fn tables_that_were_made_by_hand_are_adopted() {
 #[test]
 fn the_oldest_format_can_be_upgraded_by_hand_and_migrations_can_follow() {
     let database = database_of(FIRST_RELEASE);
-    let by_hand = "SET SESSION lock_wait_timeout = 3;
-        ALTER TABLE named_lock_fences ADD checks BIGINT UNSIGNED NOT NULL DEFAULT 0;
-        DELETE FROM __diesel_schema_migrations WHERE version IN ('20261123120000namedlock', '20261123143157namedlock')";
-    database.connect().batch_execute(by_hand).unwrap();
+    let (_, steps) = include_str!("../../CHANGELOG.md").split_once("the format of commit 491ff8d").unwrap();
+    for block in steps.split("```sql").skip(1) {
+        database.connect().batch_execute(block.split_once("```").unwrap().0.trim()).unwrap();
+    }
     assert_eq!(checked_token(&database).unwrap(), 4);
     upgrade(&database);
     assert_eq!(checked_token(&database).unwrap(), 5);
