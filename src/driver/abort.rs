@@ -12,7 +12,7 @@ use diesel::result::{DatabaseErrorKind, Error, QueryResult};
 use log::warn;
 
 use super::{Driver, TARGET, kill::kill_own, out_of_sync::OutOfSync, retry::DEADLOCK};
-use crate::statement::session::{GET_LAST_DIAGNOSTICS, LastErrorNumber};
+use crate::statement::diagnostics::{GET_LAST_DIAGNOSTICS, LastErrorNumber};
 
 /// How a statement was sent. The blocking `batch_execute`, which sends text, reports every error as `Unknown`.
 #[derive(Clone, Copy, PartialEq)]

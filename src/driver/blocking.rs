@@ -29,7 +29,7 @@ use super::{
 use crate::statement::{
     Select, Statement,
     backend::{FromRow, Mariadb, NamedLockBackend, Sql},
-    session::KillOwn,
+    kill::KillOwn,
 };
 
 pub(crate) struct Blocking;

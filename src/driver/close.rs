@@ -29,7 +29,7 @@ use super::{
 };
 use crate::statement::{
     backend::{NamedLockBackend, Sql},
-    session::KillOwn,
+    kill::KillOwn,
 };
 
 /// The connection argument of the async driver's methods. It is either a bare connection or a [`Closable`] around one.

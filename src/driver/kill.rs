@@ -1,7 +1,7 @@
 //! Kills a connection's own session.
 
 use super::{Driver, retry::pauses};
-use crate::statement::session::{ExpireOwn, KillOwn};
+use crate::statement::kill::{ExpireOwn, KillOwn};
 
 /// Makes this connection's session kill itself, and marks the connection as broken. The server rolls back any open
 /// transaction, and frees the session's locks soon afterwards. If a pool keeps broken connections, the pool finds this

@@ -69,7 +69,7 @@ use self::{
 use crate::statement::{
     Statement,
     backend::{FromRow, Mariadb, Sql},
-    session::KillOwn,
+    kill::KillOwn,
 };
 
 /// How long to wait for a response before the connection counts as dead. Any time that the statement may spend waiting

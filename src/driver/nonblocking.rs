@@ -35,8 +35,10 @@ use super::{
 use crate::statement::{
     Statement,
     backend::{FromRow, Mariadb, NamedLockBackend, Sql},
+    kill::KillOwn,
     nonce::SelectWithNonce,
-    session::{KillOwn, Ping, ROLLBACK},
+    ping::Ping,
+    transaction::ROLLBACK,
 };
 
 /// How long to wait after telling a session to kill itself. If the server has not received the statement within this

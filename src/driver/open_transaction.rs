@@ -16,8 +16,9 @@ use super::{
 };
 use crate::statement::{
     classify::Class,
-    session::{FailInTransaction, IN_TRANSACTION, NOT_RECORDED},
+    diagnostics::NOT_RECORDED,
     state::SessionState,
+    transaction::{FailInTransaction, IN_TRANSACTION},
 };
 
 /// What the server has last reported about a raw transaction, as long as nothing can have changed that.

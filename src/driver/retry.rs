@@ -18,7 +18,7 @@ use super::{
 use crate::statement::{
     Statement,
     backend::{Mariadb, Sql},
-    session::{ErrorNumber, GET_DIAGNOSTICS, NOT_RECORDED},
+    diagnostics::{ErrorNumber, GET_DIAGNOSTICS, NOT_RECORDED},
 };
 
 const NEWER_THAN_SNAPSHOT: i32 = 1020;

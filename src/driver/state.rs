@@ -5,7 +5,7 @@ use super::{
     retry::{Failed, query_with_retry},
 };
 use crate::statement::{
-    session::Ping,
+    ping::Ping,
     state::{SessionState, WithState},
 };
 

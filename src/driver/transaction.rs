@@ -13,7 +13,7 @@ use super::{
     Driver,
     retry::{Failed, RetryOn, retry},
 };
-use crate::statement::{backend::NamedLockBackend, session::ROLLBACK};
+use crate::statement::{backend::NamedLockBackend, transaction::ROLLBACK};
 
 /// A prepared `COMMIT`, which takes one round trip once it is cached. `batch_execute` would take three, because it
 /// enables and disables multi-statement mode.

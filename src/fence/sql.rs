@@ -15,8 +15,7 @@ use crate::{
     },
     name::LockName,
     statement::{
-        Statement, backend::NamedLockBackend, cached, no_static_query_id, push_bytes, push_name, push_table,
-        session::Ping,
+        Statement, backend::NamedLockBackend, cached, no_static_query_id, ping::Ping, push_bytes, push_name, push_table,
     },
 };
 

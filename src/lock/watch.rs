@@ -25,7 +25,7 @@ use crate::{
         queries::{DEMOTED, longest_idle_time},
     },
     session::ConnectionId,
-    statement::session::ReadTimeouts,
+    statement::timeouts::ReadTimeouts,
 };
 
 /// The minimum pause between the response to a ping and the next ping.

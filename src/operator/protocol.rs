@@ -24,7 +24,7 @@ use crate::{
         queries::{describe_session, holds_lock, who_am_i, who_holds},
     },
     session::{ConnectionId, SessionInfo},
-    statement::session::KillWouldCommit,
+    statement::kill::KillWouldCommit,
 };
 
 pub(crate) async fn named_locks<D: Driver<C>, C>(conn: &mut C) -> Result<NamedLocks, OperatorError> {

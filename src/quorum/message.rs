@@ -21,7 +21,7 @@ use crate::{
     lock::{NamedLock, blocking::guard::NamedLockGuard},
     name::LockName,
     session::IdleLimit,
-    statement::session::Timeouts,
+    statement::timeouts::Timeouts,
     time::Deadline,
 };
 

@@ -17,7 +17,9 @@ use crate::statement::{
     backend::NamedLockBackend,
     cached,
     holder::{SERVER_INCARNATION, ServerIncarnation, ServerIncarnationRow, ServerIncarnationSqlType},
-    session::{ROLLBACK, ReadTimeouts, Timeouts, push_is_read_only},
+    read_only::push_is_read_only,
+    timeouts::{ReadTimeouts, Timeouts},
+    transaction::ROLLBACK,
 };
 
 /// Information about the server and the session behind a connection.

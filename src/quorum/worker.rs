@@ -45,7 +45,7 @@ use crate::{
         queries::{describe_holder, held_on, ping},
     },
     session::ConnectionId,
-    statement::{holder::ServerIncarnation, session::Timeouts},
+    statement::{holder::ServerIncarnation, timeouts::Timeouts},
     time::Timeout,
 };
 

@@ -6,7 +6,7 @@ use super::queries::roll_back_raw_sql;
 use crate::{
     driver::{Driver, open_transaction, retry::query_with_retry},
     session::ConnectionId,
-    statement::session::{Autocommit, Leftovers, ReleaseAllLocks},
+    statement::leftovers::{Autocommit, Leftovers, ReleaseAllLocks},
 };
 
 /// The leftovers that [`clean_session`] found and removed.

@@ -10,7 +10,7 @@ use crate::{
         retry::{DeferAbort, execute_with_retry, query_with_retry, retry},
     },
     session::IdleLimit,
-    statement::session::{ReadTimeouts, SetTimeouts, Timeouts},
+    statement::timeouts::{ReadTimeouts, SetTimeouts, Timeouts},
 };
 
 /// Stores the session's current timeouts in `before`, and then shortens them to `limit`.

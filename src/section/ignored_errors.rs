@@ -2,7 +2,7 @@
 
 use crate::{
     driver::{Driver, abort_counts::AbortCounts, open_transaction, retry::query_with_retry},
-    statement::session::{ReadAbortSettings, ReadAutocommit},
+    statement::transaction::{ReadAbortSettings, ReadAutocommit},
 };
 
 /// Starts to watch a transaction that has just begun, and returns the counts to pass to [`has_aborted`].

@@ -15,7 +15,7 @@ use crate::{
     },
     name::LockName,
     session::ConnectionId,
-    statement::session::{ALLOW_KILL_WITHOUT_MAJORITY, Kill},
+    statement::kill::{ALLOW_KILL_WITHOUT_MAJORITY, Kill},
 };
 
 /// Kills `session` if it holds the lock, and waits until it no longer holds the lock.

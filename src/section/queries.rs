@@ -20,8 +20,11 @@ use crate::{
     session::{ConnectionId, SessionInfo},
     statement::{
         holder::{DescribeSession, LockOwnership, Process, ProcessList, WhoAmI, WhoHolds},
-        session::{IsReadOnly, Ping, ROLLBACK, ReadTimeouts},
+        ping::Ping,
+        read_only::IsReadOnly,
         slots::CountHeld,
+        timeouts::ReadTimeouts,
+        transaction::ROLLBACK,
     },
 };
 

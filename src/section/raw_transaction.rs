@@ -16,7 +16,7 @@ use crate::{
         state::read_state,
         transaction::commit_first,
     },
-    statement::{session::AUTOCOMMIT_ON, state::SessionState},
+    statement::{state::SessionState, transaction::AUTOCOMMIT_ON},
 };
 
 /// Queries whether a raw transaction is open in a session that is [checked](is_checked).

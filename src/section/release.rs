@@ -28,8 +28,8 @@ use crate::{
     statement::{
         Statement,
         backend::Mariadb,
+        kill::KillWouldCommit,
         release::{OutsideTransaction, ReleaseLock, Response},
-        session::KillWouldCommit,
     },
 };
 

@@ -24,8 +24,8 @@ use crate::{
     },
     error::NamedLockError,
     statement::{
-        session::AUTOCOMMIT_ON,
         shared_transaction::{AUTOCOMMIT_OFF, EndCounts, NO_SAVEPOINT, ReadEndCounts, Savepoint},
+        transaction::AUTOCOMMIT_ON,
     },
 };
 

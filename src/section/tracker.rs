@@ -14,8 +14,8 @@ use crate::{
     session::ConnectionId,
     statement::{
         holder::{LockOwnership, WhoHolds},
-        session::Timeouts,
         state::SessionState,
+        timeouts::Timeouts,
     },
 };
 

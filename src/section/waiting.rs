@@ -14,7 +14,7 @@ use crate::{
     nesting::Origin,
     statement::{
         acquire::{GetLock, GetLockOnMysql, GetLockOrTryOnce, Response, Wait},
-        session::NOT_RECORDED,
+        diagnostics::NOT_RECORDED,
         state::SessionState,
     },
     time::{Deadline, Timeout},

@@ -8,9 +8,10 @@
 //! the async driver wraps it in `nonce::SelectWithNonce`.
 //!
 //! `acquire` and `release` handle one lock, `several` handles a batch of locks, and `slots` handles permits. `holder`
-//! finds out who holds a lock, and `session` deals with the session itself. `state` adds the session's state to
-//! another query, and `transport` finds out how the session is connected. `backend` lets each statement work with both
-//! of Diesel's backends. `tokens` splits the application's SQL into words.
+//! finds out who holds a lock. `diagnostics`, `kill`, `leftovers`, `ping`, `read_only`, `timeouts` and `transaction`
+//! deal with the session itself. `state` adds the session's state to another query, and `transport` finds out how the
+//! session is connected. `backend` lets each statement work with both of Diesel's backends. `tokens` splits the
+//! application's SQL into words, from which `classify` decides whether to ask the server about a transaction.
 //!
 //! Some statements contain a comment of the form `/*M! … */`. MariaDB executes the text in such a comment and MySQL
 //! ignores it, so one statement can behave differently on the two servers.
@@ -19,17 +20,23 @@ pub(crate) mod acquire;
 pub(crate) mod backend;
 mod bytes;
 pub(crate) mod classify;
+pub(crate) mod diagnostics;
 pub(crate) mod holder;
+pub(crate) mod kill;
+pub(crate) mod leftovers;
 #[cfg(feature = "async")]
 pub(crate) mod nonce;
+pub(crate) mod ping;
+pub(crate) mod read_only;
 pub(crate) mod release;
-pub(crate) mod session;
 pub(crate) mod several;
 #[cfg(feature = "job")]
 pub(crate) mod shared_transaction;
 pub(crate) mod slots;
 pub(crate) mod state;
+pub(crate) mod timeouts;
 pub(crate) mod tokens;
+pub(crate) mod transaction;
 pub(crate) mod transport;
 
 use std::time::Duration;

@@ -11,11 +11,15 @@ use crate::{
     statement::{
         Statement,
         acquire::{self, GetLock, GetLockOnMysql, GetLockOrTryOnce},
+        diagnostics::ErrorNumber,
         holder::{DescribeSession, LockOwnership, Process, WhoAmI, WhoHolds, WhoHoldsAtAcquire},
+        kill::KillWouldCommit,
+        leftovers::{Autocommit, Leftovers, ReleaseAllLocks},
+        ping::Ping,
         release::{self, OutsideTransaction, ReleaseLock},
-        session::{Autocommit, ErrorNumber, KillWouldCommit, Leftovers, Ping, ReadTimeouts, ReleaseAllLocks, Timeouts},
         several::{GetLocks, ReleaseLocks},
         state::{SessionState, WithState},
+        timeouts::{ReadTimeouts, Timeouts},
     },
 };
 
@@ -132,7 +136,7 @@ scripted! {
     KillWouldCommit: (self, _server, _response) => false, vec![], [Exchange::Other];
 }
 
-impl<const CHECKS_INNODB: bool> Scripted for crate::statement::session::IsReadOnly<CHECKS_INNODB> {}
+impl<const CHECKS_INNODB: bool> Scripted for crate::statement::read_only::IsReadOnly<CHECKS_INNODB> {}
 
 /// Returns the state of a writable MariaDB with default settings.
 fn state(in_transaction: bool) -> SessionState {
@@ -166,11 +170,11 @@ impl<S: Statement> Scripted for WithState<'_, S> {
 
 impl Scripted for crate::statement::transport::UsesTcp {}
 
-impl Scripted for crate::statement::session::ReadAutocommit {}
+impl Scripted for crate::statement::transaction::ReadAutocommit {}
 
-impl Scripted for crate::statement::session::ReadAbortSettings {}
+impl Scripted for crate::statement::transaction::ReadAbortSettings {}
 
-impl Scripted for crate::statement::session::LastErrorNumber {}
+impl Scripted for crate::statement::diagnostics::LastErrorNumber {}
 
 impl Scripted for crate::statement::holder::HeldOn<'_> {}
 

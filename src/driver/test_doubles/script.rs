@@ -16,7 +16,9 @@ use crate::{
     statement::{
         Statement,
         backend::{FromRow, Mariadb, Sql},
-        session::{Kill, KillOwn, ROLLBACK, SetTimeouts},
+        kill::{Kill, KillOwn},
+        timeouts::SetTimeouts,
+        transaction::ROLLBACK,
     },
 };
 

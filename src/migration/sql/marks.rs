@@ -11,7 +11,7 @@ use super::{
 use crate::{
     driver::retry::has_state,
     mark::{Mark, TABLE},
-    statement::session::ROLLBACK,
+    statement::transaction::ROLLBACK,
 };
 
 const SAVEPOINT: &str = "diesel_named_lock_migration";

@@ -20,7 +20,7 @@ use crate::{
         clean::{Cleaned, clean_session},
         log_line::TARGET,
     },
-    statement::session::ReadAutocommit,
+    statement::transaction::ReadAutocommit,
 };
 
 /// An r2d2 manager that cleans each connection when it returns to the pool. The manager releases leftover named locks,
