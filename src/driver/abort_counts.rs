@@ -20,8 +20,8 @@ pub(crate) struct AbortCounts {
     pub(crate) is_watched: bool,
     /// The errors that are known to end a transaction: a deadlock, and error 1020 in English.
     pub(crate) certain: u64,
-    /// The errors with a deadlock's SQLSTATE, which `SIGNAL` can also raise. For a batch, a blocking connection reports
-    /// nothing more precise.
+    /// The errors with a deadlock's SQLSTATE, which `SIGNAL` can also raise. For a batch, a blocking connection
+    /// reports nothing more precise.
     pub(crate) possible_deadlocks: u64,
     /// The application's errors that have no specific SQLSTATE, such as 1020 and 1205.
     pub(crate) general_errors: u64,

@@ -196,9 +196,9 @@ pub enum JobError {
     },
 
     /// A run of [`run_transaction`](super::SingletonJob::run_transaction) has failed after a statement such as
-    /// `TRUNCATE`, or a procedure, had [committed a part of its work](crate::docs::jobs#a-partly-committed-run). A retry
-    /// could repeat that part, so the run's period, key or interval is given up. Check the data, and then call
-    /// [`make_due`](super::SingletonJob::make_due) or [`mark_done`](super::SingletonJob::mark_done).
+    /// `TRUNCATE`, or a procedure, had [committed a part of its work](crate::docs::jobs#a-partly-committed-run). A
+    /// retry could repeat that part, so the run's period, key or interval is given up. Check the data, and then
+    /// call [`make_due`](super::SingletonJob::make_due) or [`mark_done`](super::SingletonJob::mark_done).
     ///
     /// This error replaces the closure's own error.
     #[error(
@@ -371,8 +371,9 @@ impl JobError {
     /// Returns `true` if the closure has not run and the same call may succeed later or on another connection.
     ///
     /// Transient errors are [`OtherKeyRunning`](Self::OtherKeyRunning), [`OtherWorkRunning`](Self::OtherWorkRunning),
-    /// [`RunInProgress`](Self::RunInProgress), some cases of [`Ledger`](Self::Ledger), and the lock errors for which [`NamedLockError::is_transient`] is
-    /// true. An error of a nested job is transient only until the closure around it has ended.
+    /// [`RunInProgress`](Self::RunInProgress), some cases of [`Ledger`](Self::Ledger), and the lock errors for which
+    /// [`NamedLockError::is_transient`] is true. An error of a nested job is transient only until the closure
+    /// around it has ended.
     #[must_use]
     pub fn is_transient(&self) -> bool {
         match self {

@@ -28,8 +28,8 @@
 //    certainly not due. If the lock is busy, `contention` finds out whether its holder is doing the same work.
 // 2. With the lock held, `start` reads the ledger again, decides whether the job is due, and commits the start of the
 //    run.
-// 3. The closure runs. `run_transaction` first begins a transaction (see `section::shared_transaction`), and
-//    sets a flag in it that only a commit can store (see `flags`).
+// 3. The closure runs. `run_transaction` first begins a transaction (see `section::shared_transaction`), and sets a
+//    flag in it that only a commit can store (see `flags`).
 // 4. `end` commits the end of the run, together with that transaction, and then the lock is released.
 //
 // # The other modules
@@ -37,8 +37,8 @@
 // `error_text` and `redaction` prepare a closure's error for the ledger.
 // `sql` builds the statements, and `ledger` executes, retries and commits them. `row` interprets one row, with the help
 // of `flags` and `server_time`, and `snapshot` combines the rows of one job. `due` and `period` compute when a job is
-// due, without any I/O. `status`, `monitor`, `maintenance` and `mark_done` implement the operations that don't run the job.
-// `singleton`, `outcome` and `error` define the public types.
+// due, without any I/O. `status`, `monitor`, `maintenance` and `mark_done` implement the operations that don't run the
+// job. `singleton`, `outcome` and `error` define the public types.
 
 #[cfg(feature = "blocking")]
 mod blocking;

@@ -30,7 +30,8 @@
 //! `acquire` and `release` contain the main path. They use `waiting` to wait for one lock, `several` for batches of
 //! locks, `slots` for permits and shared locks, and `reentry` and `abort` for a re-entrant section inside a
 //! transaction. `refusal` checks the session's state, with the help of `raw_transaction` and `transport`, and
-//! `replacement` has a pool replace a connection that was refused. `shared_transaction` begins and ends the transaction of a job, and `registry` serves `still_holds` and `keep_alive_while`.
+//! `replacement` has a pool replace a connection that was refused. `shared_transaction` begins and ends the transaction
+//! of a job, and `registry` serves `still_holds` and `keep_alive_while`.
 //!
 //! The helpers in `queries`, `kill`, `idle_limit`, `ignored_errors` and `clean` need no tracker, and other modules use
 //! them as well.

@@ -43,10 +43,7 @@ pub async fn measure(server: &Server) -> Vec<Figure> {
             "the same with `run_transaction`",
             count_round_trips(conn, async |conn| often.run_transaction(conn, async |_| Ok(())).await).await,
         ),
-        (
-            "a job that is not due",
-            count_round_trips(conn, async |conn| warm.run(conn, async |_| Ok(())).await).await,
-        ),
+        ("a job that is not due", count_round_trips(conn, async |conn| warm.run(conn, async |_| Ok(())).await).await),
     ];
     counts.map(|(title, count)| Figure::new("Round trips, async", server, title, &[count.into()], "")).into()
 }

@@ -164,13 +164,14 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     /// Servers, firewalls and proxies close sessions that are idle for too long, and a closed session loses its locks.
     /// To prevent that, this method lends the connection to another thread, which pings the session immediately and
     /// then every `interval`. Each ping takes one round trip. An interval below one millisecond is treated as one
-    /// millisecond. The first ping reads the session's `wait_timeout`, and `compute` starts once that ping has returned.
-    /// If `interval` is not shorter than that timeout, the pings follow at a third of the timeout.
+    /// millisecond. The first ping reads the session's `wait_timeout`, and `compute` starts once that ping has
+    /// returned. If `interval` is not shorter than that timeout, the pings follow at a third of the timeout.
     ///
     /// A failed ping is retried, because `KILL QUERY` may have interrupted it. There are at most 20 attempts in total.
     /// If all attempts fail, [`Watch::is_lost`] returns `true` from then on, and the connection is marked as broken, so
     /// that a pool closes it. After `compute` has returned, the crate kills the session, and the section fails. The
-    /// same happens if a ping finds that the server has become read-only, or if no ping succeeds for as long as the server lets the session be idle, as in a network partition.
+    /// same happens if a ping finds that the server has become read-only, or if no ping succeeds for as long as the
+    /// server lets the session be idle, as in a network partition.
     ///
     /// A ping is not retried if it finds that Galera has [aborted Diesel's open
     /// transaction](crate::docs::servers_and_proxies#aborted-transactions). That has the same effect as the failure of
@@ -232,7 +233,8 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     ///
     /// `name` may also be the name of the permits, the shared lock or the job whose section is running. If the
     /// connection has your own `Instrumentation` without [`LockInstrumentation`](crate::LockInstrumentation), the crate
-    /// can't remember such a name, and returns `false` unless a lock on the server has it. In that case, use `SingletonJob::lock_name_on`, or a guard's `still_holds`.
+    /// can't remember such a name, and returns `false` unless a lock on the server has it. In that case, use
+    /// `SingletonJob::lock_name_on`, or a guard's `still_holds`.
     ///
     /// ```no_run
     /// # use std::time::Duration;

@@ -155,7 +155,8 @@ impl<C: AnyConnection> NamedLockGuard<C> {
     /// trip.
     ///
     /// The result is `false` if the server has become read-only, unless the lock has
-    /// [`allow_read_only`](NamedLock::allow_read_only). Even if the result is `true`, the lock may be lost right after the server has responded.
+    /// [`allow_read_only`](NamedLock::allow_read_only). Even if the result is `true`, the lock may be lost right after
+    /// the server has responded.
     ///
     /// # Errors
     ///

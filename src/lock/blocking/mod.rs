@@ -37,9 +37,10 @@ impl NamedLock {
     ///
     /// If a statement has failed during the section, the crate
     /// [clears Diesel's statement cache](crate::docs::transactions#after-a-failed-statement), because the cached
-    /// statement could hang the next time it is executed. If the connection has your own, unwrapped `Instrumentation`, the crate
-    /// can't see which queries fail, and clears the cache only if `work` returns `Err`. If `work` handles a failed
-    /// query on such a connection, [clear the cache yourself](crate::docs::transactions#with-your-own-instrumentation).
+    /// statement could hang the next time it is executed. If the connection has your own, unwrapped `Instrumentation`,
+    /// the crate can't see which queries fail, and clears the cache only if `work` returns `Err`. If `work` handles
+    /// a failed query on such a connection, [clear the cache
+    /// yourself](crate::docs::transactions#with-your-own-instrumentation).
     ///
     /// # What it does not promise
     ///

@@ -203,7 +203,8 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     ///
     /// `name` may also be the name of the permits, the shared lock or the job whose section is running. If the
     /// connection has your own `Instrumentation` without [`LockInstrumentation`](crate::LockInstrumentation), the crate
-    /// can't remember such a name, and returns `false` unless a lock on the server has it. In that case, use `SingletonJob::lock_name_on`, or a guard's `still_holds`.
+    /// can't remember such a name, and returns `false` unless a lock on the server has it. In that case, use
+    /// `SingletonJob::lock_name_on`, or a guard's `still_holds`.
     ///
     /// # Errors
     ///

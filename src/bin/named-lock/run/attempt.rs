@@ -129,7 +129,8 @@ struct Attempt<'a> {
     address: &'a Address,
     wait: Wait,
     phase: &'a watch::Sender<Phase>,
-    /// The session's idle limit under the lock, which is `--idle-limit` unless the server has a shorter `wait_timeout`.
+    /// The session's idle limit under the lock, which is `--idle-limit` unless the server has a shorter
+    /// `wait_timeout`.
     idle_limit: Duration,
     /// The background task that prints who holds the lock while we wait. Dropping the set aborts the task.
     progress: JoinSet<()>,

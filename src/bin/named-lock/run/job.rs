@@ -37,8 +37,9 @@ pub struct JobOptions {
     #[arg(long, value_name = "TIME", value_parser = duration, requires = "once_per", conflicts_with = "once_for")]
     offset: Option<Duration>,
 
-    /// Skip the command if it has already succeeded for this key, such as a version or a date. If the lock is busy, the
-    /// call may take up to 12 seconds longer than -n or -w allows, in case the holder is just starting the same key
+    /// Skip the command if it has already succeeded for this key, such as a version or a date. If the lock is busy,
+    /// the call may take up to 12 seconds longer than -n or -w allows, in case the holder is just starting the
+    /// same key
     #[arg(long, value_name = "KEY", value_parser = key, group = "job")]
     pub once_for: Option<String>,
 

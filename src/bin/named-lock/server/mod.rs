@@ -5,8 +5,8 @@
 //! - The URL comes from `--url`, from an application's `.env` file (`env_file`), or from the variable `DATABASE_URL`.
 //!   The module `url` translates the URL for the driver (mysql_async). The module `tls` handles the URL's TLS
 //!   parameters.
-//! - A MySQL option file (`option_file`) supplies the settings that the URL leaves out. The module `include` finds
-//!   the files that it includes.
+//! - A MySQL option file (`option_file`) supplies the settings that the URL leaves out. The module `include` finds the
+//!   files that it includes.
 //! - `text_file` reads and decodes each of these files, and also a password file.
 //! - The operating system supplies the default user name and socket (`system`).
 //!
