@@ -165,12 +165,13 @@ pub enum NamedLockError {
     /// holds no lock. Add `prefer_socket=false` to the URL.
     ///
     /// The crate recognises the switch by the number of `SET` statements that the session has executed. So you also get
-    /// this error if your URL names a socket, and the application has sent four or more `SET` statements before the
-    /// connection's first section. In that case, run `SET @diesel_named_lock_socket = 1` after connecting.
+    /// this error if your URL or a proxy uses the server's socket, and the application has sent four or more `SET`
+    /// statements before the connection's first section. In that case, run `SET @diesel_named_lock_socket = 1` after
+    /// connecting.
     #[error(
         "named lock `{name}` was refused because the async driver seems to have switched this connection to a local \
-         socket, which may lead to another server: add `prefer_socket=false` to the URL; if the URL names the socket on \
-         purpose, run `SET @diesel_named_lock_socket = 1` after connecting",
+         socket, which may lead to another server: add `prefer_socket=false` to the URL; if the URL or a proxy uses the \
+         socket on purpose, run `SET @diesel_named_lock_socket = 1` after connecting",
         name = .name.escaped()
     )]
     #[non_exhaustive]

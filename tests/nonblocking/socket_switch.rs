@@ -71,7 +71,8 @@ async fn a_named_socket_works_and_can_be_declared_after_the_applications_own_set
     let mut conn = AsyncDbConnection::establish(&url).await.unwrap();
     conn.batch_execute(FOUR_SETS).await?;
     let advice = "SET @diesel_named_lock_socket = 1";
-    assert!(section(&mut conn).await.unwrap_err().to_string().contains(advice));
+    let refusal = section(&mut conn).await.unwrap_err().to_string();
+    assert!(refusal.contains(advice) && refusal.contains("proxy"), "{refusal}");
     conn.batch_execute(advice).await?;
     Ok(section(&mut conn).await?)
 }
