@@ -29,13 +29,6 @@ fn every_link_between_pages_has_a_target_for_rustdoc() {
 }
 
 #[test]
-fn the_comparison_page_shows_the_tested_programs_verbatim() {
-    for program in ["docs/from_pymysqllock.py", "docs/from_pymysqllock.rs"] {
-        assert!(read("docs/comparison.md").contains(&read(program)), "{program}");
-    }
-}
-
-#[test]
 fn the_pools_page_shows_the_tested_enum_verbatim() {
     assert!(read("docs/pools.md").contains(&read("tests/compat/recipes/src/db.rs")));
 }

@@ -29,16 +29,17 @@ fn the_advised_switch_to_calendar_dates_runs_nothing_twice_and_is_monitored() {
         let job = Job::new();
         let refusal = job.assert_run(&format!("--once-per {period} echo ran"), 64, "");
         assert_short(&refusal);
-        assert_guide_says(&refusal, &[&format!("`{format}` for {unit}"), "a new name", "`true`", "monitoring"]);
+        assert_guide_says(
+            &refusal,
+            &[&format!("`{format}` for {unit}"), "a new name", "mark that key as done", "monitoring"],
+        );
         job.assert_run("--once-per 30d echo ran", 0, "ran");
         job.let_hours_pass(48);
         let new_name = format!("{}:calendar", job.0.name);
         let call = |arguments: &[&str]| finish(tool_at(&job.0.url, arguments));
-        let run_on = |day: &str, script: &str| {
-            let key = finish(shell(&format!("date -d {day} +{format}"))).stdout;
-            call(&["run", "--once-for", key.trim(), &new_name, "-c", script])
-        };
-        assert_eq!(run_on("2026-01-01", "true").status, 0);
+        let key_on = |day: &str| finish(shell(&format!("date -d {day} +{format}"))).stdout.trim().to_owned();
+        let run_on = |day: &str, script: &str| call(&["run", "--once-for", &key_on(day), &new_name, "-c", script]);
+        assert_eq!(call(&["mark-done", &new_name, "--once-for", &key_on("2026-01-01")]).status, 0);
         assert_eq!(run_on(last_day, "echo ran").stdout, "");
         job.let_hours_pass(48);
         assert_eq!(run_on(next_day, "echo ran").stdout, "ran\n");

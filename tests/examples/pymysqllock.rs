@@ -1,4 +1,4 @@
-//! Runs the Python and Rust programs from docs/comparison.md against the same lock.
+//! Runs the Python and Rust programs that docs/comparison.md names against the same lock.
 
 use std::{
     fs::{self, File},
