@@ -1,6 +1,11 @@
 //! Builds the examples and starts them as processes.
 
-use std::{env, path::PathBuf, process::Command, sync::LazyLock};
+use std::{
+    env,
+    path::{Path, PathBuf},
+    process::Command,
+    sync::LazyLock,
+};
 
 use testkit::common::server;
 
@@ -33,8 +38,8 @@ fn folder() -> &'static PathBuf {
         let built =
             build.args(["build", "--quiet", "--examples", "--all-features"]).args(release).status().expect("cargo");
         assert!(built.success(), "the examples don't build");
-        let test = env::current_exe().expect("a path");
-        test.ancestors().nth(2).expect("the folder above `deps`").join("examples")
+        let profile = if release.is_some() { "release" } else { "debug" };
+        Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name(profile).join("examples")
     });
     &FOLDER
 }

@@ -7,8 +7,8 @@ use std::{env, path::PathBuf, process::Command};
 /// `tests/interop/requirements.txt`.
 pub fn python() -> Option<PathBuf> {
     let test = env::current_exe().expect("a path");
-    let target = test.ancestors().nth(3).expect("the folder above `debug/deps`");
-    if_it_runs(target.join("interop/bin/python"), ["-c", "import pymysql"])
+    let python = test.ancestors().map(|target| target.join("interop/bin/python")).find(|python| python.exists())?;
+    if_it_runs(python, ["-c", "import pymysql"])
 }
 
 pub fn php() -> Option<PathBuf> {
