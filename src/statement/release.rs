@@ -44,7 +44,8 @@ pub(super) fn push_condition<'b, DB: NamedLockBackend>(
 ) -> QueryResult<()> {
     out.push_sql("IF(CONNECTION_ID() = ");
     DB::bind::<Unsigned<BigInt>, _>(out, session)?;
-    out.push_sql(if is_outside_transaction { " /*M! AND NOT @@in_transaction */, " } else { ", " });
+    // The comparison before `>` is 0 or 1, so `>` means `AND NOT` here. MariaDB takes longer to execute an `AND`.
+    out.push_sql(if is_outside_transaction { " /*M! > @@in_transaction */, " } else { ", " });
     Ok(())
 }
 

@@ -35,7 +35,7 @@ fn documented() -> Vec<String> {
     let name = between("stands for", ".").trim().trim_matches('`');
     let block = between("```sql\n", ";\n```").replace(":name", name);
     let words = block.lines().filter(|line| !line.starts_with("--")).flat_map(str::split_whitespace);
-    let condition = if is_mysql() { "= ?," } else { "= ? /*M! AND NOT @@in_transaction */," };
+    let condition = if is_mysql() { "= ?," } else { "= ? /*M! > @@in_transaction */," };
     Vec::from_iter(words).join(" ").replace("= ?,", condition).split("; ").map(String::from).collect()
 }
 
