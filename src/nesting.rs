@@ -61,6 +61,11 @@ impl Origin {
     pub(crate) fn has_ended(&self) -> bool {
         self.0.as_ref().is_some_and(|closure| closure.strong_count() == 0)
     }
+
+    /// Returns the end of a message that advises a retry. It is empty unless the retry would repeat a closure.
+    pub(crate) fn warning(&self) -> &'static str {
+        if self.has_ended() { "; but an outer closure has already run, so check its work first" } else { "" }
+    }
 }
 
 impl fmt::Debug for Origin {

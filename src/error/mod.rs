@@ -70,9 +70,10 @@ pub enum NamedLockError {
     /// The error message includes the beginning of the statement that the lock's holder is running, if your account may
     /// see that statement. The statement is [cut before its first value](SessionInfo::without_values).
     #[error(
-        "named lock `{name}` was not free within {waited:.3?}{}{}: try again later or wait longer",
+        "named lock `{name}` was not free within {waited:.3?}{}{}: try again later or wait longer{}",
         time_breakdown(*.waited, *.in_queue, *.in_checkout),
         held_by(.holder),
+        .origin.warning(),
         name = .name.escaped()
     )]
     #[non_exhaustive]
@@ -149,7 +150,8 @@ pub enum NamedLockError {
     /// [replaces it](crate::docs::servers_and_proxies#pools-after-a-demotion). Check out a connection for each attempt.
     #[error(
         "named lock `{name}` was refused because the server is read-only, so the lock would not exclude anyone on the \
-         primary: try again on a new connection to the primary; to lock on a replica, use `allow_read_only()`",
+         primary: try again on a new connection to the primary; to lock on a replica, use `allow_read_only()`{}",
+        .origin.warning(),
         name = .name.escaped()
     )]
     #[non_exhaustive]
@@ -289,7 +291,8 @@ pub enum NamedLockError {
     ///   why. For example, a deadlock may be reported as this error if the crate can't read error numbers.
     #[error(
         "waiting for named lock `{name}` was interrupted after {waited:.3?}, by `KILL QUERY` or a statement time \
-         limit (MariaDB's `max_statement_time`): try again",
+         limit (MariaDB's `max_statement_time`): try again{}",
+        .origin.warning(),
         name = .name.escaped()
     )]
     #[non_exhaustive]

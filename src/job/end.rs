@@ -6,7 +6,7 @@ use diesel::result::Error;
 use log::warn;
 
 use super::{
-    error::{CHECK_THE_DATA, JobError, given_up},
+    error::{JobError, check_the_data, given_up},
     error_text::{error_text, panic_text, storable_error},
     ledger,
     outcome::JobOutcome,
@@ -187,7 +187,7 @@ impl SingletonJob {
         }
         let (key, attempt) = (&started.run.key, started.run.attempt);
         if committed_early {
-            warn!(target: TARGET, "job `{name}`: {}; {CHECK_THE_DATA}", given_up(key, attempt, true));
+            warn!(target: TARGET, "job `{name}`: {}; {}", given_up(key, attempt, true), check_the_data(key.is_some()));
         } else if self.policy.is_last_attempt(attempt) || recorded.is_ok() && self.policy.is_last_if_failed(attempt) {
             warn!(target: TARGET, "job `{name}`: {}", given_up(key, attempt, false));
         }

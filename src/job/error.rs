@@ -22,9 +22,15 @@ const CREATE_LEDGER: &str = "select the right database; if the table is missing,
                              `migrations/00000000000002-namedlock_create_named_lock_ledger/up.sql` (in an empty \
                              ledger, every job and key is due)";
 
-/// The advice for a run that is given up because it has committed a part of its work.
-pub(super) const CHECK_THE_DATA: &str =
-    "check the data, then call `make_due` or `mark_done`; see docs/jobs.md#a-partly-committed-run in diesel-named-lock";
+/// Returns the advice for a run that is given up because it has committed a part of its work. Without a key, both calls
+/// would apply to another run once the job is due again.
+pub(super) fn check_the_data(has_key: bool) -> String {
+    let when = if has_key { "" } else { " before the next run is due" };
+    format!(
+        "check the data, then call `make_due` or `mark_done`{when}; see docs/jobs.md#a-partly-committed-run in \
+         diesel-named-lock"
+    )
+}
 
 /// An error of a [`SingletonJob`](crate::job::SingletonJob). The message names the job, and says what happened and what
 /// to do.
@@ -202,8 +208,9 @@ pub enum JobError {
     ///
     /// This error replaces the closure's own error.
     #[error(
-        "job `{job}` has failed: {cause}; {}; {CHECK_THE_DATA}",
+        "job `{job}` has failed: {cause}; {}; {}",
         given_up(.key, 1, true),
+        check_the_data(.key.is_some()),
         job = .job.escaped()
     )]
     #[non_exhaustive]
@@ -219,8 +226,9 @@ pub enum JobError {
     /// [`make_due`](super::SingletonJob::make_due) or [`mark_done`](super::SingletonJob::mark_done) has changed
     /// nothing, because a run is in progress.
     #[error(
-        "job `{job}` was not changed: {} is running in {session}; try again when that run has ended",
+        "job `{job}` was not changed: {} is running in {session}; try again when that run has ended{}",
         subject(.key),
+        .origin.warning(),
         job = .job.escaped()
     )]
     #[non_exhaustive]
@@ -329,7 +337,11 @@ pub enum JobError {
         "job `{job}` has not run: {}{}; {}",
         .next.map_or_else(String::new, |next| format!("not due before {}, by the server's clock: ", format_time(next))),
         given_up(.key, *.attempts, *.committed_early),
-        if *.committed_early { CHECK_THE_DATA } else { "fix the cause, then make it due or allow more attempts" },
+        if *.committed_early {
+            check_the_data(.key.is_some())
+        } else {
+            "fix the cause, then make it due or allow more attempts".to_owned()
+        },
         job = .job.escaped()
     )]
     #[non_exhaustive]

@@ -38,9 +38,10 @@ pub enum QuorumError {
 
     /// The lock was not free in time. The closure has not run, and nothing is held.
     #[error(
-        "named lock `{}` was not free on enough of its nodes within {waited:.3?}{}: try again later or wait longer",
+        "named lock `{}` was not free on enough of its nodes within {waited:.3?}{}: try again later or wait longer{}",
         .name.escaped(),
-        format_reports_or_queue(.nodes)
+        format_reports_or_queue(.nodes),
+        .origin.warning()
     )]
     #[non_exhaustive]
     Timeout {
@@ -83,9 +84,10 @@ pub enum QuorumError {
     /// otherwise no lock is held.
     #[error(
         "named lock `{}` found no writable and up-to-date node for its closure within {waited:.3?}{}: the closure \
-         has not run; try again later, or name a replica with `home` if stale data will do",
+         has not run; try again later, or name a replica with `home` if stale data will do{}",
         .name.escaped(),
-        format_reports(.nodes)
+        format_reports(.nodes),
+        .origin.warning()
     )]
     #[non_exhaustive]
     NoHome {

@@ -23,6 +23,7 @@ enum ShopError {
 fn describe(result: Result<(), ShopError>) -> (bool, bool) {
     let Err(ShopError::Lock(error)) = result else { panic!("{result:?}") };
     assert!(error.is_timeout(), "{error}");
+    assert_eq!(error.to_string().contains("an outer closure has already run"), error.work_ran(), "{error}");
     (error.is_transient(), error.work_ran())
 }
 

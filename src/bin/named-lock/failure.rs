@@ -77,9 +77,11 @@ impl From<JobError> for Failure {
         match error {
             JobError::Lock(error) => error.into(),
             JobError::GivenUp { job, key, attempts, committed_early, .. } => {
-                let what = if key.is_some() { "key" } else { "period" };
+                let (what, when) = if key.is_some() { ("key", "") } else { ("period", " before the period ends") };
                 let reason = match committed_early {
-                    true => "with a part of its work committed; check the data, then use `make-due` or `mark-done`",
+                    true => &format!(
+                        "with a part of its work committed; check the data, then use `make-due` or `mark-done`{when}"
+                    ),
                     false => &format!("after attempt {attempts} (--max-attempts)"),
                 };
                 let text = format!("job `{job}` has failed for this {what}, and is given up {reason}");

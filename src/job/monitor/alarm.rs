@@ -7,7 +7,7 @@ use std::{
 
 use crate::{
     driver::{Driver, retry::Failed},
-    job::{JobError, JobStatus, LedgerEntry, SingletonJob, error::CHECK_THE_DATA, ledger},
+    job::{JobError, JobStatus, LedgerEntry, SingletonJob, error::check_the_data, ledger},
 };
 
 /// A reason why a job needs attention, as [`SingletonJob::alarms`] returns it.
@@ -50,9 +50,9 @@ impl fmt::Display for Alarm {
             Self::NeverRan => write!(f, "it never ran"),
             Self::NoRecentSuccess => write!(f, "it has no recent success"),
             Self::GivenUp => write!(f, "its last run was given up"),
-            Self::CommittedEarly => write!(f, "its last run {COMMITTED_EARLY}; {CHECK_THE_DATA}"),
+            Self::CommittedEarly => write!(f, "its last run {COMMITTED_EARLY}; {}", check_the_data(false)),
             Self::KeyGivenUp { key, status } if status.committed_early => {
-                write!(f, "key {key:?} {COMMITTED_EARLY}; {CHECK_THE_DATA}")
+                write!(f, "key {key:?} {COMMITTED_EARLY}; {}", check_the_data(true))
             }
             Self::KeyGivenUp { key, .. } => write!(f, "key {key:?} was given up"),
             Self::KeyFailing { key, status } => {

@@ -239,6 +239,12 @@ fn the_error_later_calls_the_status_and_the_monitor_name_the_cause_and_the_remed
             assert!(message.contains("committed a part of its work"), "{message}");
             assert_guide_says(&message, &["Check the data", "`mark_done`", "`make_due`"]);
             assert_short(&message);
+            // Later, both calls would apply to another period.
+            assert_eq!(
+                message.contains("before the next run is due"),
+                job.name().as_str().contains("period"),
+                "{message}"
+            );
         }
         assert_matches!(shop.status(&job).state, JobState::Failed { error, .. } if error == "Record not found");
     }
