@@ -233,7 +233,8 @@ impl Fixture {
         let ended = catch(|| {
             section(Box::new(|conn| {
                 let result = work(conn).map(|()| value);
-                returned = Some(format!("{result:?}"));
+                // The closure's value must arrive unchanged, except that an error knows that it has left the closure.
+                returned = Some(format!("{result:?}").replace("origin: ThisSection", "origin: NestedSection"));
                 result
             }))
         });
