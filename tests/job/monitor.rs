@@ -73,7 +73,7 @@ fn a_key_that_fails_after_make_due_raises_an_alarm_once_its_success_is_older_tha
 }
 
 #[test]
-fn a_ledger_without_the_index_gives_the_same_alarms_and_the_guide_adds_it() {
+fn a_ledger_without_the_index_gives_the_same_alarms_and_the_changelog_adds_it() {
     let database = database_with_ledger();
     let (mut conn, job) = (database.connect(), job("no index"));
     conn.batch_execute("ALTER TABLE named_lock_ledger DROP INDEX unsuccessful_runs").unwrap();
@@ -81,7 +81,7 @@ fn a_ledger_without_the_index_gives_the_same_alarms_and_the_guide_adds_it() {
     assert_eq!(failing_keys(&mut conn, &job, DAY), ["a"]);
     let add_index = include_str!("../../CHANGELOG.md").split('`').find(|code| code.contains("ADD INDEX")).unwrap();
     conn.batch_execute(add_index).unwrap();
-    assert!(UP.contains(add_index.split_once(" ADD ").unwrap().1.trim_end_matches(';')));
+    assert!(UP.contains(add_index.split_once(" ADD ").unwrap().1));
 }
 
 /// Returns how many rows and index entries the session has read so far.
