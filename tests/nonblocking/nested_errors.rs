@@ -7,13 +7,13 @@ use diesel_named_lock::{
     nonblocking::{NamedLock, pool::NamedLockPool},
 };
 use testkit::{
-    backend::AsyncDbConnection,
+    backend::{AsyncDbConnection, Db},
     common::{hold_elsewhere, unique_name},
     nonblocking::*,
 };
 use tokio::{join, sync::Notify};
 
-type Locks = NamedLockPool<diesel_async::pooled_connection::bb8::Pool<AsyncDbConnection>>;
+type Locks = NamedLockPool<diesel_async::pooled_connection::bb8::Pool<AsyncDbConnection>, Db>;
 
 async fn time_out(locks: &Locks) -> Result<(), NamedLockError> {
     let name = unique_name("inner");
