@@ -94,14 +94,14 @@ impl Heartbeat<'_> {
     }
 
     async fn holds(&self, conn: &mut AsyncMysqlConnection) -> bool {
-        // Skip the test before the command starts, because the library has made it while it acquired the lock.
-        let must_be_writable = !self.options.allow_read_only && *self.phase.borrow() != Phase::Waiting;
-        if must_be_writable && is_read_only(conn).await == Ok(true) {
+        let holds = conn.still_holds(&self.name).await;
+        // A lock on a read-only server counts as lost, but `still_holds` does not return the reason.
+        let reports_demotion = !self.options.allow_read_only && *self.phase.borrow() != Phase::Waiting;
+        if matches!(holds, Ok(false)) && reports_demotion && is_read_only(conn).await == Ok(true) {
             spawn_print_stderr(
                 "the server has become read-only, so its lock no longer counts (see --allow-read-only)".into(),
             );
-            return false;
         }
-        matches!(conn.still_holds(&self.name).await, Ok(true))
+        matches!(holds, Ok(true))
     }
 }
