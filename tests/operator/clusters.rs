@@ -1,8 +1,13 @@
 //! Tests replicas and clusters. They look like one database to an application, but each server has its own named locks.
 
-use diesel::{connection::SimpleConnection, prelude::*};
+use std::{sync::mpsc, thread, time::Duration};
+
+use diesel::{
+    connection::{InstrumentationEvent, SimpleConnection},
+    prelude::*,
+};
 use diesel_named_lock::{
-    NamedLockError, NamedLockExt,
+    LockInstrumentation, NamedLockError, NamedLockExt,
     leadership::LeaderElection,
     operator::{Severity, Topic, server_report},
 };
@@ -64,13 +69,25 @@ fn a_promotion_frees_no_lock_and_a_section_on_the_demoted_primary_still_succeeds
     let (mut on_replica, taken_before) = (connect_to(&replica), unique_name("taken_before"));
     assert_eq!(get_lock(&mut on_replica, &taken_before, 0), Some(1));
 
+    let (report_ping, pinged) = mpsc::channel();
     let election = |server: &Server| {
-        let url = server.url().to_owned();
-        // A leader notices the demotion at its next ping. A long idle limit delays that ping until after the test.
-        let idle_limit = std::time::Duration::from_hours(1);
-        LeaderElection::new("demoted:leader", move || DbConnection::establish(&url)).unwrap().idle_limit(idle_limit)
+        let (url, report_ping) = (server.url().to_owned(), report_ping.clone());
+        let connect = move || {
+            let (mut conn, report_ping) = (DbConnection::establish(&url)?, report_ping.clone());
+            conn.set_instrumentation(LockInstrumentation::new(move |event: InstrumentationEvent<'_>| {
+                let is_ping = thread::current().name() == Some("named-lock-pings");
+                if is_ping && matches!(event, InstrumentationEvent::FinishQuery { .. }) {
+                    let _ = report_ping.send(());
+                }
+            }));
+            ConnectionResult::Ok(conn)
+        };
+        // A leader notices the demotion at its next ping. The first ping is sent at once, and a long idle limit delays
+        // the second one until after the test.
+        LeaderElection::new("demoted:leader", connect).unwrap().idle_limit(Duration::from_hours(1))
     };
     let leader = election(&primary).campaign(AMPLE_TIME).unwrap();
+    pinged.recv_timeout(AMPLE_TIME).expect("the leader's first ping");
     let name = unique_name("demoted");
     let outcome = connect_to(&primary).with_named_lock(&name, AMPLE_TIME, |_| {
         connect_to(&primary).batch_execute("SET GLOBAL read_only = ON").unwrap();
