@@ -3,8 +3,7 @@
 use diesel::result::QueryResult;
 
 use crate::{
-    driver::state::read_state,
-    driver::{connection::nonblocking::AnyConnection, nonblocking::Nonblocking},
+    driver::{connection::nonblocking::AnyConnection, nonblocking::Nonblocking, state::read_state},
     lock::nonblocking::cancel::{disarm_poison, poison_on_drop},
 };
 pub use crate::{fence::nonblocking::next_common_token, statement::transport::ACCEPT_TRANSPORT};

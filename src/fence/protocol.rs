@@ -4,10 +4,10 @@ use diesel::result::Error as Diesel;
 
 use super::{FencingToken, error::FenceError, sql};
 use crate::{
-    driver::state::read_state,
     driver::{
         Driver,
         retry::{Failed, UNKNOWN_COLUMN},
+        state::read_state,
     },
     name::{self, LockName},
     section::raw_transaction::commit_unless_raw,

@@ -59,8 +59,8 @@ impl SingletonJob {
             Ok(value) => value,
             Err(error) => {
                 let text = error_text(&error);
-                let is_given_up = self.record_failure::<D, C>(conn, started, &text, has_committed).await;
-                return Err(if is_given_up && self.is_transactional {
+                let committed_early = self.record_failure::<D, C>(conn, started, &text, has_committed).await;
+                return Err(if committed_early && self.is_transactional {
                     self.committed_early(text).into()
                 } else {
                     error
@@ -130,9 +130,9 @@ impl SingletonJob {
         has_committed: bool,
     ) -> JobError {
         let cause = source.to_string();
-        let is_given_up =
+        let committed_early =
             !tracker.was_killed() && self.record_failure::<D, C>(conn, started, &cause, has_committed).await;
-        if is_given_up {
+        if committed_early {
             self.committed_early(cause)
         } else {
             JobError::CommitFailed { job: self.name().clone(), source }

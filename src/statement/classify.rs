@@ -3,7 +3,7 @@
 //! The result only decides whether the server must be asked, so SQL that is not understood gets the most cautious
 //! class. `tests/behaviour/classes.rs` checks the classes against the server.
 
-use super::tokens::{UNREADABLE, tokens};
+use super::tokens::{UNREADABLE, is, tokens};
 
 /// What SQL may do if it succeeds. A later class is more cautious, and a batch has the last class of its statements.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,7 +25,6 @@ const COMMITTING_SETS: [&str; 5] = ["AUTOCOMMIT", "PASSWORD", "RESOURCE", "ROLE"
 /// whole statement. It is not recognised in a batch, because the drivers report every error of a batch.
 pub(crate) fn classify(sql: &str, finds_locks: bool) -> Class {
     let is_batch = sql.trim_ascii_end().trim_end_matches(';').contains(';');
-    let is = |token: &str, words: &[&str]| words.iter().any(|word| token.eq_ignore_ascii_case(word));
     // `current` is the class of the statement that is being read, or `None` before its first word.
     let (mut all, mut current) = (Class::Rows, None);
     for token in tokens(sql) {

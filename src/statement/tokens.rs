@@ -24,6 +24,11 @@ pub(crate) fn tokens(mut sql: &str) -> impl Iterator<Item = &str> {
     })
 }
 
+/// Returns whether `token` is one of the `keywords`, in any letter case.
+pub(crate) fn is(token: &str, keywords: &[&str]) -> bool {
+    keywords.iter().any(|keyword| token.eq_ignore_ascii_case(keyword))
+}
+
 /// Skips blanks and complete comments, except for the comments that a server may execute.
 fn skip_comments(mut sql: &str) -> &str {
     loop {

@@ -5,13 +5,6 @@ use diesel_named_lock::job::{JobError, SingletonJob};
 
 use crate::{fixture::*, run_as_job::Job};
 
-#[track_caller]
-fn mark_done(job: &Job, options: &str) -> String {
-    let marked = job.start("mark-done", options).finish();
-    assert_eq!((marked.status, &*marked.stderr), (0, ""));
-    marked.stdout
-}
-
 #[test]
 fn a_period_or_key_that_is_given_up_counts_as_done_and_its_alarm_ends() {
     for (once, key) in [("--once-per 36500d", ""), ("--once-for a", "--once-for a")] {
@@ -19,7 +12,7 @@ fn a_period_or_key_that_is_given_up_counts_as_done_and_its_alarm_ends() {
         let monitoring = || job.start("jobs", "--success-within 1h").status();
         job.assert_run(&format!("{options} false"), 1, "");
         assert_eq!(monitoring(), 2);
-        assert!(mark_done(&job, key).contains("is marked as done"));
+        assert!(job.output_of("mark-done", key).contains("is marked as done"));
         assert_eq!(monitoring(), 0);
         job.assert_run(&format!("{options} --done-exit-code 9 echo ran"), 9, "");
     }
@@ -30,7 +23,7 @@ fn after_a_failure_in_an_earlier_period_the_current_period_stays_due() {
     let job = Job::new();
     job.assert_run("--once-per 1d false", 1, "");
     job.let_hours_pass(24);
-    assert!(mark_done(&job, "").contains("for the period of its last run"));
+    assert!(job.output_of("mark-done", "").contains("for the period of its last run"));
     job.assert_run("--once-per 1d echo ran", 0, "ran");
 }
 
@@ -39,7 +32,7 @@ fn after_a_success_in_an_earlier_period_the_current_period_is_marked() {
     let job = Job::new();
     job.assert_run("--once-per 3650d true", 0, "");
     job.let_hours_pass(3650 * 24);
-    assert!(mark_done(&job, "").contains("for the current period"));
+    assert!(job.output_of("mark-done", "").contains("for the current period"));
     job.assert_run("--once-per 3650d echo ran", 75, "");
 }
 
@@ -56,7 +49,7 @@ fn nothing_is_recorded_while_a_run_is_in_progress() {
 #[test]
 fn a_key_that_has_never_run_is_marked_with_a_reminder_to_check_its_spelling() {
     let job = Job::new();
-    assert!(mark_done(&job, "--once-for a").contains("check the spelling"));
+    assert!(job.output_of("mark-done", "--once-for a").contains("check the spelling"));
     job.assert_run("--once-for a echo ran", 75, "");
 }
 
@@ -64,7 +57,7 @@ fn a_key_that_has_never_run_is_marked_with_a_reminder_to_check_its_spelling() {
 fn without_a_key_the_message_says_that_the_keys_of_the_job_stay_as_they_are() {
     let job = Job::new();
     job.assert_run("--once-for a false", 1, "");
-    assert!(mark_done(&job, "").contains("add --once-for KEY"));
+    assert!(job.output_of("mark-done", "").contains("add --once-for KEY"));
     job.assert_run("--once-for a echo ran", 0, "ran");
 }
 
@@ -79,6 +72,6 @@ fn an_applications_partly_committed_run_is_shown_and_is_not_repeated_until_it_is
     assert!(job.start("jobs", "").finish().stdout.contains("(given up, partly committed)"));
     assert!(job.start("jobs", "--json").finish().stdout.contains("\"committed_early\": true"));
     assert_one_message(&job.assert_run("-E0 --once-for a echo ran", 75, ""), "`make-due` or `mark-done`");
-    mark_done(&job, "--once-for a");
+    job.output_of("mark-done", "--once-for a");
     job.assert_run("--once-for a --done-exit-code 9 echo ran", 9, "");
 }

@@ -42,6 +42,14 @@ impl Job {
         ran.stderr
     }
 
+    /// Calls a subcommand for this job, asserts that it succeeds without a message, and returns its standard output.
+    #[track_caller]
+    pub fn output_of(&self, action: &str, arguments: &str) -> String {
+        let ended = self.start(action, arguments).finish();
+        assert_eq!((ended.status, &*ended.stderr), (0, ""));
+        ended.stdout
+    }
+
     fn last_run(&self, keys: &[&str]) -> Value {
         let listed: Value = serde_json::from_str(&self.start("jobs", "--json").finish().stdout).unwrap();
         keys.iter().map(|key| listed["jobs"][0][key].clone()).collect()

@@ -12,7 +12,7 @@ use diesel_migrations::{EmbeddedMigrations, FileBasedMigrations};
 
 use crate::{
     mark::Step,
-    statement::tokens::{UNREADABLE, tokens},
+    statement::tokens::{UNREADABLE, is, tokens},
 };
 
 /// Facts about a file of SQL. It *may* do something if it has the keyword for that anywhere, even in a string, or if it
@@ -105,10 +105,6 @@ impl Kind {
             _ => Self::Other,
         }
     }
-}
-
-fn is(word: &str, keywords: &[&str]) -> bool {
-    keywords.iter().any(|keyword| word.eq_ignore_ascii_case(keyword))
 }
 
 /// Splits SQL into keywords and names. Leading digits are removed, because they may be the version in `/*!50700CALL`.
