@@ -10,9 +10,6 @@ use std::{
 
 use diesel::{
     connection::{TransactionDepthChange, TransactionManager},
-    expression::QueryMetadata,
-    mysql::Mysql,
-    query_builder::Query,
     result::{Error, QueryResult},
 };
 
@@ -28,27 +25,19 @@ use super::{
 };
 use crate::statement::{
     Select, Statement,
-    backend::{FromRow, Mariadb, NamedLockBackend, Sql},
+    backend::{FromRow, NamedLockBackend, Sql, SqlQuery},
     kill::KillOwn,
 };
 
 pub(crate) struct Blocking;
 
 impl<C: AnyConnection> Driver<C> for Blocking {
-    async fn query<S: Statement>(conn: &mut C, statement: &S) -> QueryResult<S::Response>
-    where
-        Mysql: QueryMetadata<S::SqlType>,
-        Mariadb: QueryMetadata<S::SqlType>,
-    {
+    async fn query<S: Statement>(conn: &mut C, statement: &S) -> QueryResult<S::Response> {
         query(conn, statement, |_, error| error)
     }
 
     /// Reads the error number before the statement cache is cleared, because clearing the cache overwrites the number.
-    async fn query_diagnosed<S: Statement>(conn: &mut C, statement: &S) -> Result<S::Response, Failed>
-    where
-        Mysql: QueryMetadata<S::SqlType>,
-        Mariadb: QueryMetadata<S::SqlType>,
-    {
+    async fn query_diagnosed<S: Statement>(conn: &mut C, statement: &S) -> Result<S::Response, Failed> {
         query(conn, statement, |conn, mut error| Failed {
             number: ready(error_number::<Self, C>(conn, &mut error)),
             error,
@@ -62,10 +51,8 @@ impl<C: AnyConnection> Driver<C> for Blocking {
 
     async fn rows<Q, R>(conn: &mut C, query: Q) -> QueryResult<Vec<R>>
     where
-        Q: Query + Sql,
+        Q: SqlQuery,
         R: FromRow<Q::SqlType>,
-        Mysql: QueryMetadata<Q::SqlType>,
-        Mariadb: QueryMetadata<Q::SqlType>,
     {
         hook::announce(conn.instrumentation());
         let rows = C::Backend::load(conn, query)?;
@@ -171,21 +158,13 @@ fn query<C: AnyConnection, S: Statement, E>(
     conn: &mut C,
     statement: &S,
     map_error: impl FnOnce(&mut C, Error) -> E,
-) -> Result<S::Response, E>
-where
-    Mysql: QueryMetadata<S::SqlType>,
-    Mariadb: QueryMetadata<S::SqlType>,
-{
+) -> Result<S::Response, E> {
     let send = |conn: &mut C| first_row(conn, statement).map_err(|error| map_error(conn, error));
     let row = if statement.is_cached() { cache::clear_on_error(conn, send) } else { cache::ignore_failure(conn, send) };
     row.map(|row| statement.read(row))
 }
 
-fn first_row<C: AnyConnection, S: Statement>(conn: &mut C, statement: &S) -> QueryResult<S::Row>
-where
-    Mysql: QueryMetadata<S::SqlType>,
-    Mariadb: QueryMetadata<S::SqlType>,
-{
+fn first_row<C: AnyConnection, S: Statement>(conn: &mut C, statement: &S) -> QueryResult<S::Row> {
     hook::announce(conn.instrumentation());
     let row = C::Backend::load(conn, Select(statement))?.next().ok_or(Error::NotFound)??;
     C::Backend::read(&row)

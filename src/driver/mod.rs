@@ -60,7 +60,7 @@ pub(crate) mod transaction;
 
 use std::time::Duration;
 
-use diesel::{expression::QueryMetadata, mysql::Mysql, query_builder::Query, result::QueryResult};
+use diesel::result::QueryResult;
 
 use self::{
     history::History,
@@ -68,7 +68,7 @@ use self::{
 };
 use crate::statement::{
     Statement,
-    backend::{FromRow, Mariadb, Sql},
+    backend::{FromRow, Sql, SqlQuery},
     kill::KillOwn,
 };
 
@@ -88,17 +88,12 @@ pub(crate) trait Driver<C> {
     const IS_ASYNC: bool = false;
 
     /// Sends a query and reads its response. If a cached query fails, the blocking driver clears the statement cache.
-    async fn query<S: Statement>(conn: &mut C, statement: &S) -> QueryResult<S::Response>
-    where
-        Mysql: QueryMetadata<S::SqlType>,
-        Mariadb: QueryMetadata<S::SqlType>;
+    async fn query<S: Statement>(conn: &mut C, statement: &S) -> QueryResult<S::Response>;
 
     /// Sends a query like `query`. If the query fails, also reads the server's error number.
     async fn query_diagnosed<S: Statement>(conn: &mut C, statement: &S) -> Result<S::Response, Failed>
     where
         Self: Sized,
-        Mysql: QueryMetadata<S::SqlType>,
-        Mariadb: QueryMetadata<S::SqlType>,
     {
         match Self::query(conn, statement).await {
             Ok(response) => Ok(response),
@@ -121,10 +116,8 @@ pub(crate) trait Driver<C> {
     /// Sends a query that is not cached, and reads all its rows.
     async fn rows<Q, R>(conn: &mut C, query: Q) -> QueryResult<Vec<R>>
     where
-        Q: Query + Sql,
-        R: FromRow<Q::SqlType>,
-        Mysql: QueryMetadata<Q::SqlType>,
-        Mariadb: QueryMetadata<Q::SqlType>;
+        Q: SqlQuery,
+        R: FromRow<Q::SqlType>;
 
     /// Executes a statement that may wait for locks of other sessions, and returns the number of rows that it affects.
     async fn change<S: Sql>(conn: &mut C, statement: S) -> QueryResult<usize>;

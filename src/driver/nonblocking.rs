@@ -8,9 +8,6 @@ use std::{
 };
 
 use diesel::{
-    expression::QueryMetadata,
-    mysql::Mysql,
-    query_builder::Query,
     result::{Error, QueryResult},
     row::Row,
     sql_types::{BigInt, Unsigned},
@@ -34,7 +31,7 @@ use super::{
 };
 use crate::statement::{
     Statement,
-    backend::{FromRow, Mariadb, NamedLockBackend, Sql},
+    backend::{FromRow, NamedLockBackend, Sql, SqlQuery},
     kill::KillOwn,
     nonce::SelectWithNonce,
     ping::Ping,
@@ -52,11 +49,7 @@ pub(crate) struct Nonblocking;
 impl<C: AnyConnection, H: Handle<Conn = C>> Driver<H> for Nonblocking {
     const IS_ASYNC: bool = true;
 
-    async fn query<S: Statement>(handle: &mut H, statement: &S) -> QueryResult<S::Response>
-    where
-        Mysql: QueryMetadata<S::SqlType>,
-        Mariadb: QueryMetadata<S::SqlType>,
-    {
+    async fn query<S: Statement>(handle: &mut H, statement: &S) -> QueryResult<S::Response> {
         let nonce = next_nonce();
         let query = SelectWithNonce { statement, nonce };
         handle.remember(&query);
@@ -94,10 +87,8 @@ impl<C: AnyConnection, H: Handle<Conn = C>> Driver<H> for Nonblocking {
     /// because no other future can use the connection between the ping and the query.
     async fn rows<Q, R>(handle: &mut H, query: Q) -> QueryResult<Vec<R>>
     where
-        Q: Query + Sql,
+        Q: SqlQuery,
         R: FromRow<Q::SqlType>,
-        Mysql: QueryMetadata<Q::SqlType>,
-        Mariadb: QueryMetadata<Q::SqlType>,
     {
         Self::query::<Ping>(handle, &Ping).await?;
         hook::announce(handle.conn().instrumentation());

@@ -2,11 +2,7 @@
 
 use std::{iter::Map, mem, ops::Range, time::Duration};
 
-use diesel::{
-    expression::QueryMetadata,
-    mysql::Mysql,
-    result::{Error, QueryResult},
-};
+use diesel::result::{Error, QueryResult};
 
 use super::{
     Driver,
@@ -17,7 +13,7 @@ use super::{
 };
 use crate::statement::{
     Statement,
-    backend::{Mariadb, Sql},
+    backend::Sql,
     diagnostics::{ErrorNumber, GET_DIAGNOSTICS, NOT_RECORDED},
 };
 
@@ -154,11 +150,7 @@ impl DeferAbort<'_> {
 pub(crate) async fn query_with_retry<D: Driver<C>, C, S: Statement>(
     conn: &mut C,
     statement: &S,
-) -> QueryResult<S::Response>
-where
-    Mysql: QueryMetadata<S::SqlType>,
-    Mariadb: QueryMetadata<S::SqlType>,
-{
+) -> QueryResult<S::Response> {
     retry!(D, conn, AnyError(Sent::Prepared), D::query(conn, statement).await)
 }
 

@@ -3,8 +3,6 @@
 //! The statements that request locks also return the [`SessionState`]. The check therefore follows the grant, and a
 //! refused section releases its locks again.
 
-use diesel::{expression::QueryMetadata, mysql::Mysql, query_builder::Query};
-
 use super::{acquire::Request, raw_transaction, tracker::LockTracker, transport, waiting::classify_failure};
 use crate::{
     driver::{Driver, open_transaction, retry::Failed, state::with_state},
@@ -12,7 +10,6 @@ use crate::{
     nesting::Origin,
     statement::{
         Statement,
-        backend::Mariadb,
         state::{SessionState, WithState},
     },
 };
@@ -30,8 +27,6 @@ pub(super) async fn request_locks<'a, D: Driver<C>, C, S: Statement>(
 ) -> Result<S::Response, Failed>
 where
     WithState<'a, S>: Statement<Response = (S::Response, SessionState)>,
-    Mysql: QueryMetadata<<WithState<'a, S> as Query>::SqlType>,
-    Mariadb: QueryMetadata<<WithState<'a, S> as Query>::SqlType>,
 {
     let (response, found) = D::query_diagnosed(conn, &with_state::<D, C, _>(statement)).await?;
     *state = Some(found);

@@ -1,10 +1,6 @@
 //! Releases the locks of a section, and finds out whether they were held to the end.
 
-use diesel::{
-    expression::QueryMetadata,
-    mysql::Mysql,
-    result::{Error, QueryResult},
-};
+use diesel::result::{Error, QueryResult};
 use log::warn;
 
 use super::{
@@ -27,7 +23,6 @@ use crate::{
     session::ConnectionId,
     statement::{
         Statement,
-        backend::Mariadb,
         kill::KillWouldCommit,
         release::{OutsideTransaction, ReleaseLock, Response},
     },
@@ -391,11 +386,7 @@ impl LockTracker {
 pub(super) async fn release_with_retry<D: Driver<C>, C, S: Statement>(
     conn: &mut C,
     release: &S,
-) -> (QueryResult<S::Response>, Option<Error>)
-where
-    Mysql: QueryMetadata<S::SqlType>,
-    Mariadb: QueryMetadata<S::SqlType>,
-{
+) -> (QueryResult<S::Response>, Option<Error>) {
     match D::query(conn, release).await {
         Err(error) if OutOfSync::is(&error) => (Err(error), None),
         Err(error) => (query_with_retry::<D, C, _>(conn, release).await, Some(error)),

@@ -30,6 +30,35 @@ pub trait Sql: QueryFragment<Mysql> + QueryFragment<Mariadb> + QueryId {}
 
 impl<S: QueryFragment<Mysql> + QueryFragment<Mariadb> + QueryId> Sql for S {}
 
+/// A query that both backends can send, and whose columns they can describe.
+///
+/// A `where` clause on a trait would have to be repeated by every function that uses the trait. Bounds on the
+/// associated types of a supertrait are implied instead, so this trait names the backends through [`Backends`].
+pub trait SqlQuery:
+    Query
+    + Sql
+    + Backends<Mysql = Mysql, Mariadb = Mariadb>
+    + Backends<Mysql: QueryMetadata<<Self as Query>::SqlType>, Mariadb: QueryMetadata<<Self as Query>::SqlType>>
+{
+}
+
+impl<Q: Query + Sql> SqlQuery for Q
+where
+    Mysql: QueryMetadata<Q::SqlType>,
+    Mariadb: QueryMetadata<Q::SqlType>,
+{
+}
+
+pub trait Backends {
+    type Mysql;
+    type Mariadb;
+}
+
+impl<T> Backends for T {
+    type Mysql = Mysql;
+    type Mariadb = Mariadb;
+}
+
 /// A row that both backends can read.
 pub trait FromRow<ST>: FromSqlRow<ST, Mysql> + FromSqlRow<ST, Mariadb> {}
 

@@ -46,7 +46,7 @@ use diesel::{
     result::QueryResult,
 };
 
-use self::backend::{FromRow, NamedLockBackend, Sql};
+use self::backend::{FromRow, NamedLockBackend, SqlQuery};
 pub(crate) use self::bytes::push_bytes;
 #[cfg(test)]
 use crate::driver::test_doubles::script::Scripted;
@@ -62,7 +62,7 @@ impl<T> Scripted for T {}
 /// A query that returns exactly one row, and the interpretation of that row.
 ///
 /// The query's SQL consists of the columns and any clauses after them. A driver adds the rest, as in [`Select`].
-pub(crate) trait Statement: Query + Sql + Scripted {
+pub(crate) trait Statement: SqlQuery + Scripted {
     type Row: FromRow<Self::SqlType>;
     type Response: 'static;
 

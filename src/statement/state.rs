@@ -10,7 +10,7 @@ use diesel::{
 
 use super::{
     Statement,
-    backend::{FromRow, NamedLockBackend},
+    backend::{FromRow, NamedLockBackend, SqlQuery},
 };
 
 /// The state that decides whether a lock can protect a section.
@@ -91,6 +91,7 @@ impl<S: QueryId> QueryId for WithState<'_, S> {
 
 impl<S: Statement> Statement for WithState<'_, S>
 where
+    Self: SqlQuery<SqlType = (S::SqlType, Unsigned<BigInt>)>,
     (S::Row, u64): FromRow<(S::SqlType, Unsigned<BigInt>)>,
 {
     type Row = (S::Row, u64);

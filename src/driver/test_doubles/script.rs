@@ -15,7 +15,7 @@ use crate::{
     session::ConnectionId,
     statement::{
         Statement,
-        backend::{FromRow, Mariadb, Sql},
+        backend::{FromRow, Mariadb, Sql, SqlQuery},
         kill::{Kill, KillOwn},
         timeouts::SetTimeouts,
         transaction::ROLLBACK,
@@ -250,11 +250,7 @@ fn interruption() -> Error {
 pub(crate) struct FakeDriver;
 
 impl Driver<FakeConnection> for FakeDriver {
-    async fn query<S: Statement>(conn: &mut FakeConnection, statement: &S) -> QueryResult<S::Response>
-    where
-        Mysql: QueryMetadata<S::SqlType>,
-        Mariadb: QueryMetadata<S::SqlType>,
-    {
+    async fn query<S: Statement>(conn: &mut FakeConnection, statement: &S) -> QueryResult<S::Response> {
         let response = match conn.next_effect(|| statement.forged_responses().len()) {
             Effect::Normal => Some(statement.respond(&mut conn.server)),
             Effect::Forged(forged) => Some(statement.forged_responses().swap_remove(forged)),
@@ -288,10 +284,8 @@ impl Driver<FakeConnection> for FakeDriver {
 
     async fn rows<Q, R>(_: &mut FakeConnection, _: Q) -> QueryResult<Vec<R>>
     where
-        Q: Query + Sql,
+        Q: SqlQuery,
         R: FromRow<Q::SqlType>,
-        Mysql: QueryMetadata<Q::SqlType>,
-        Mariadb: QueryMetadata<Q::SqlType>,
     {
         unreachable!("{UNSUPPORTED}")
     }
