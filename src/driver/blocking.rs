@@ -9,7 +9,7 @@ use std::{
 };
 
 use diesel::{
-    connection::{TransactionDepthChange, TransactionManager},
+    connection::{TransactionManager, TransactionManagerStatus},
     result::{Error, QueryResult},
 };
 
@@ -21,7 +21,7 @@ use super::{
     kind::wraps_async,
     proxysql,
     retry::{Failed, error_number, may_be_closed},
-    status,
+    status::TransactionStatus,
 };
 use crate::statement::{
     Select, Statement,
@@ -127,29 +127,15 @@ impl<C: AnyConnection> Driver<C> for Blocking {
             thread::sleep(time);
         }
     }
+}
 
-    fn depth(conn: &mut C) -> QueryResult<u32> {
-        status::depth(conn)
+impl<C: AnyConnection> TransactionStatus<C> for Blocking {
+    fn status(conn: &mut C) -> &mut TransactionManagerStatus {
+        C::TransactionManager::transaction_manager_status_mut(conn)
     }
 
-    fn is_in_test_transaction(conn: &mut C) -> bool {
-        status::is_in_test_transaction(conn)
-    }
-
-    fn set_no_transaction(conn: &mut C) {
-        status::set_no_transaction(conn);
-    }
-
-    fn set_in_transaction(conn: &mut C) -> QueryResult<()> {
-        status::change_depth(conn, TransactionDepthChange::IncreaseDepth)
-    }
-
-    fn requires_rollback(conn: &mut C) -> bool {
-        status::requires_rollback(conn)
-    }
-
-    fn mark_broken(conn: &mut C) {
-        status::mark_broken(conn);
+    fn is_broken_transaction_manager(conn: &mut C) -> bool {
+        C::TransactionManager::is_broken_transaction_manager(conn)
     }
 }
 

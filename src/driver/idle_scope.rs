@@ -8,7 +8,9 @@ use std::{pin::Pin, ptr, time::Duration};
 
 use tokio::task::futures::TaskLocalFuture;
 
-use super::{RESPONSE_LIMIT, connection::nonblocking::AnyConnection, status::nonblocking as status};
+use super::{
+    RESPONSE_LIMIT, connection::nonblocking::AnyConnection, nonblocking::Nonblocking, status::TransactionStatus,
+};
 
 tokio::task_local! {
     static CURRENT: IdleScope;
@@ -50,12 +52,12 @@ pub(crate) fn idle_limit<C: AnyConnection>(conn: &mut C) -> Option<Duration> {
 pub(super) fn response_limit<C: AnyConnection>(conn: &mut C) -> Duration {
     // Don't extend the limit for a connection that is marked as broken. It may be out of sync, in which case its
     // responses are not worth waiting for.
-    let limit = idle_limit(conn).filter(|_| status::depth(conn).is_ok());
+    let limit = idle_limit(conn).filter(|_| Nonblocking::depth(conn).is_ok());
     limit.map_or(RESPONSE_LIMIT, |limit| RESPONSE_LIMIT.max(limit * 2 / 3))
 }
 
 /// Returns the address of Diesel's transaction status, which identifies the connection. This address is the same for a
 /// pooled connection and for the connection that it wraps.
 fn address<C: AnyConnection>(conn: &mut C) -> usize {
-    ptr::from_mut(status::status(conn)).addr()
+    ptr::from_mut(Nonblocking::status(conn)).addr()
 }

@@ -16,7 +16,8 @@
 //! Both drivers use `retry` to retry failed statements and to read the server's error number, `abort` to recognise the
 //! error that a retry must not hide, and `kill` to end their own session. `connection` defines the public connection
 //! traits, and `access` lets a section reach a connection that is borrowed, owned or wrapped.
-//! `transaction` and `prepared_transaction` send transaction statements without Diesel's transaction manager.
+//! `transaction` and `prepared_transaction` send transaction statements without Diesel's transaction manager, and
+//! `status` reads and changes the state of that manager.
 //!
 //! `open_transaction` is the only module that answers whether the server has a transaction open, from the `state` that
 //! a query returns or from a test statement. The `hook` keeps the session's `history`, which includes the last answer
@@ -65,6 +66,7 @@ use diesel::result::QueryResult;
 use self::{
     history::History,
     retry::{Failed, error_number},
+    status::TransactionStatus,
 };
 use crate::statement::{
     Statement,
@@ -83,10 +85,7 @@ pub(crate) const TARGET: &str = "diesel_named_lock";
 ///
 /// The implementing types are empty, and each method takes the connection as an argument. If a driver borrowed the
 /// connection instead, the futures of async callers would not be `Send` (rust-lang/rust#100013).
-pub(crate) trait Driver<C> {
-    /// Whether the caller can stop waiting for a statement, by dropping its future or after a time limit.
-    const IS_ASYNC: bool = false;
-
+pub(crate) trait Driver<C>: TransactionStatus<C> {
     /// Sends a query and reads its response. If a cached query fails, the blocking driver clears the statement cache.
     async fn query<S: Statement>(conn: &mut C, statement: &S) -> QueryResult<S::Response>;
 
@@ -168,33 +167,4 @@ pub(crate) trait Driver<C> {
     async fn roll_back_innermost(conn: &mut C) -> QueryResult<()>;
 
     async fn pause(time: Duration);
-
-    /// Returns how many transactions and savepoints are open, as far as Diesel knows. A test transaction does not
-    /// count.
-    ///
-    /// # Errors
-    ///
-    /// Returns `BrokenTransactionManager` if Diesel no longer knows the depth, because the connection is marked as
-    /// broken or an async transaction statement was cancelled.
-    fn depth(conn: &mut C) -> QueryResult<u32>;
-
-    /// Returns whether Diesel's `begin_test_transaction` has opened a transaction.
-    fn is_in_test_transaction(conn: &mut C) -> bool;
-
-    /// Makes Diesel believe that no transaction is open.
-    fn set_no_transaction(conn: &mut C);
-
-    /// Makes Diesel believe that a transaction has begun.
-    fn set_in_transaction(_conn: &mut C) -> QueryResult<()> {
-        Ok(())
-    }
-
-    /// Returns whether Diesel has flagged the open transaction, after a deadlock or a failed rollback to a savepoint.
-    fn requires_rollback(_conn: &mut C) -> bool {
-        false
-    }
-
-    /// Marks the connection as broken, so that a pool closes it at check-in. This method does no I/O, and no later
-    /// statement can undo its effect.
-    fn mark_broken(conn: &mut C);
 }

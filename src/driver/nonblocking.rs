@@ -8,11 +8,12 @@ use std::{
 };
 
 use diesel::{
+    connection::TransactionManagerStatus,
     result::{Error, QueryResult},
     row::Row,
     sql_types::{BigInt, Unsigned},
 };
-use diesel_async::TransactionManager;
+use diesel_async::{AsyncConnection, TransactionManager};
 use futures_core::Stream;
 use tokio::time::{sleep, timeout};
 
@@ -27,7 +28,7 @@ use super::{
     kill::kill_own,
     out_of_sync::OutOfSync,
     retry::{may_be_closed, pauses},
-    status::nonblocking as status,
+    status::TransactionStatus,
 };
 use crate::statement::{
     Statement,
@@ -47,8 +48,6 @@ const KILL_LIMIT: Duration = Duration::from_secs(1);
 pub(crate) struct Nonblocking;
 
 impl<C: AnyConnection, H: Handle<Conn = C>> Driver<H> for Nonblocking {
-    const IS_ASYNC: bool = true;
-
     async fn query<S: Statement>(handle: &mut H, statement: &S) -> QueryResult<S::Response> {
         let nonce = next_nonce();
         let query = SelectWithNonce { statement, nonce };
@@ -154,29 +153,17 @@ impl<C: AnyConnection, H: Handle<Conn = C>> Driver<H> for Nonblocking {
             sleep(time).await;
         }
     }
+}
 
-    fn depth(handle: &mut H) -> QueryResult<u32> {
-        status::depth(handle.conn())
+impl<H: Handle> TransactionStatus<H> for Nonblocking {
+    const IS_ASYNC: bool = true;
+
+    fn status(handle: &mut H) -> &mut TransactionManagerStatus {
+        <H::Conn as AsyncConnection>::TransactionManager::transaction_manager_status_mut(handle.conn())
     }
 
-    fn is_in_test_transaction(handle: &mut H) -> bool {
-        status::is_in_test_transaction(handle.conn())
-    }
-
-    fn set_no_transaction(handle: &mut H) {
-        status::set_no_transaction(handle.conn());
-    }
-
-    fn set_in_transaction(handle: &mut H) -> QueryResult<()> {
-        status::set_in_transaction(handle.conn())
-    }
-
-    fn requires_rollback(handle: &mut H) -> bool {
-        status::requires_rollback(handle.conn())
-    }
-
-    fn mark_broken(handle: &mut H) {
-        status::mark_broken(handle.conn());
+    fn is_broken_transaction_manager(handle: &mut H) -> bool {
+        <H::Conn as AsyncConnection>::TransactionManager::is_broken_transaction_manager(handle.conn())
     }
 }
 
@@ -191,7 +178,7 @@ impl<C: AnyConnection, H: Handle<Conn = C>> Driver<H> for Nonblocking {
 fn check_error<C: AnyConnection>(conn: &mut C, error: Error) -> Pin<Box<dyn Future<Output = Error> + Send + '_>> {
     Box::pin(async move {
         if OutOfSync::is(&error) {
-            status::mark_broken(conn);
+            Nonblocking::mark_broken(conn);
             conn.close_socket();
         } else if is_abort::<Nonblocking, C>(conn, &error)
             && let Err(out_of_sync) = check_in_sync(conn).await

@@ -5,12 +5,11 @@ use std::num::NonZeroU32;
 
 use diesel::{
     connection::{InstrumentationEvent, TransactionDepthChange, TransactionManager},
-    query_builder::{AstPass, QueryFragment, QueryId},
     result::{Error, QueryResult},
 };
 
-use super::{cache, connection::AnyConnection, status, transaction::Commit};
-use crate::statement::backend::NamedLockBackend;
+use super::{blocking::Blocking, cache, connection::AnyConnection, status::TransactionStatus};
+use crate::statement::transaction::{Begin, Commit};
 
 const OUTERMOST: NonZeroU32 = NonZeroU32::MIN;
 
@@ -18,7 +17,7 @@ const OUTERMOST: NonZeroU32 = NonZeroU32::MIN;
 pub(crate) fn run<C: AnyConnection, T>(conn: &mut C, work: impl FnOnce(&mut C) -> QueryResult<T>) -> QueryResult<T> {
     conn.instrumentation().on_connection_event(InstrumentationEvent::begin_transaction(OUTERMOST));
     cache::clear_on_error(conn, |conn| conn.execute_returning_count(&Begin))?;
-    status::change_depth(conn, TransactionDepthChange::IncreaseDepth)?;
+    Blocking::change_depth(conn, TransactionDepthChange::IncreaseDepth)?;
     match work(conn) {
         Ok(value) => commit(conn).map(|()| value),
         Err(error) => C::TransactionManager::rollback_transaction(conn).and(Err(error)),
@@ -26,28 +25,16 @@ pub(crate) fn run<C: AnyConnection, T>(conn: &mut C, work: impl FnOnce(&mut C) -
 }
 
 fn commit<C: AnyConnection>(conn: &mut C) -> QueryResult<()> {
-    if status::depth(conn) != Ok(1) {
+    if Blocking::depth(conn) != Ok(1) {
         // The closure has left a savepoint open, ended the transaction or broken the connection.
         return C::TransactionManager::commit_transaction(conn);
     }
     conn.instrumentation().on_connection_event(InstrumentationEvent::commit_transaction(OUTERMOST));
     let Err(error) = cache::clear_on_error(conn, |conn| conn.execute_returning_count(&Commit)) else {
-        return status::change_depth(conn, TransactionDepthChange::DecreaseDepth);
+        return Blocking::change_depth(conn, TransactionDepthChange::DecreaseDepth);
     };
     Err(match C::TransactionManager::rollback_transaction(conn) {
         Ok(()) => error,
         Err(rollback) => Error::RollbackErrorOnCommit { rollback_error: rollback.into(), commit_error: error.into() },
     })
-}
-
-/// Begins a transaction. MySQL refuses to prepare `BEGIN` (error 1295), so this sends `COMMIT AND CHAIN`. Both
-/// statements commit any open transaction and then begin a new one.
-#[derive(QueryId)]
-struct Begin;
-
-impl<DB: NamedLockBackend> QueryFragment<DB> for Begin {
-    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
-        out.push_sql("COMMIT AND CHAIN NO RELEASE");
-        Ok(())
-    }
 }

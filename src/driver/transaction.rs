@@ -4,32 +4,13 @@
 //! These functions have no effect if no transaction is open. Their statements override `completion_type`, because that
 //! setting could make a commit or rollback begin another transaction or end the session.
 
-use diesel::{
-    query_builder::{AstPass, QueryFragment, QueryId},
-    result::QueryResult,
-};
+use diesel::result::QueryResult;
 
 use super::{
     Driver,
     retry::{Failed, RetryOn, retry},
 };
-use crate::statement::{backend::NamedLockBackend, transaction::ROLLBACK};
-
-/// A prepared `COMMIT`, which takes one round trip once it is cached. `batch_execute` would take three, because it
-/// enables and disables multi-statement mode.
-pub(super) struct Commit;
-
-impl<DB: NamedLockBackend> QueryFragment<DB> for Commit {
-    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
-        out.push_sql("COMMIT AND NO CHAIN NO RELEASE");
-        Ok(())
-    }
-}
-
-impl QueryId for Commit {
-    type QueryId = Self;
-    const HAS_STATIC_QUERY_ID: bool = true;
-}
+use crate::statement::transaction::{Commit, ROLLBACK};
 
 /// Commits the open transaction, unless it is Diesel's test transaction.
 pub(crate) async fn commit<D: Driver<C>, C>(conn: &mut C) -> QueryResult<()> {

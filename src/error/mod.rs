@@ -20,6 +20,7 @@ use crate::{
     name::{InvalidName, LockName},
     nesting::Origin,
     session::{ConnectionId, InvalidIdleLimit, SessionInfo},
+    time::Deadline,
 };
 
 type Diesel = diesel::result::Error;
@@ -433,6 +434,14 @@ pub enum NamedLockError {
 }
 
 impl NamedLockError {
+    pub(crate) fn broken(name: LockName, source: diesel::result::Error) -> Self {
+        Self::Broken { name, source, origin: Origin::here() }
+    }
+
+    pub(crate) fn interrupted(name: LockName, deadline: Deadline, source: Option<diesel::result::Error>) -> Self {
+        Self::Interrupted { name, waited: deadline.elapsed(), source, origin: Origin::here() }
+    }
+
     /// Returns whether this error is a [`Timeout`](Self::Timeout), which means that the lock did not become free in
     /// time.
     ///

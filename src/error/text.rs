@@ -139,7 +139,7 @@ mod tests {
         let errors = [
             no_connection,
             NamedLockError::Refused { name: name(), source: cause() },
-            NamedLockError::Broken { name: name(), source: cause(), origin: Origin::here() },
+            NamedLockError::broken(name(), cause()),
         ];
         for error in &errors {
             let chain = successors(Some(error as &dyn Error), |&error| error.source());

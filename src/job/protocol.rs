@@ -128,7 +128,7 @@ impl SingletonJob {
         let database = ledger::database::<D, C>(conn).await;
         let database = database.map_err(|Failed { error: source, .. }| match is_abort::<D, C>(conn, &source) {
             true => NamedLockError::Database(source),
-            false => NamedLockError::Broken { name: self.name().clone(), source, origin: Origin::here() },
+            false => NamedLockError::broken(self.name().clone(), source),
         })?;
         let database =
             database.ok_or_else(|| JobError::NoLedger { job: self.name().clone(), source: Error::NotFound })?;
@@ -301,7 +301,7 @@ impl SingletonJob {
     /// Creates the [`Watch`] for `run_kept_alive`, and returns it together with the time between two pings.
     pub(super) async fn create_watch<D: Driver<C>, C>(&self, conn: &mut C) -> Result<(Watch, Duration), JobError> {
         let start = Instant::now();
-        let broken = |source| NamedLockError::Broken { name: self.lock_name(), source, origin: Origin::here() };
+        let broken = |source| NamedLockError::broken(self.lock_name(), source);
         let limit = longest_idle_time::<D, C>(conn).await.map_err(broken)?;
         let watch = Watch::new(start, limit, format!("job `{}`", self.name().escaped()));
         Ok((watch.requiring_writable(!self.lock.allows_read_only), MAX_PING_INTERVAL.min(limit / 3)))

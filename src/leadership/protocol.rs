@@ -13,7 +13,7 @@ use super::error::CampaignError;
 #[cfg(feature = "fence")]
 use crate::fence::{FenceError, FencingToken, protocol::next_token};
 use crate::{
-    driver::Driver,
+    driver::{Driver, retry::query_with_retry, state::read_state},
     error::{
         NamedLockError,
         guard::{GuardError, KeepAliveError},
@@ -21,8 +21,9 @@ use crate::{
     lock::NamedLock,
     name::LockName,
     nesting::Origin,
-    section::{kill::kill_own, log_line::TARGET, queries::is_writable, tracker::LockTracker},
+    section::{kill::kill_own, log_line::TARGET, tracker::LockTracker},
     session::IdleLimit,
+    statement::read_only::IsReadOnly,
     time::Backoff,
 };
 
@@ -163,9 +164,14 @@ impl Election {
         if self.allows_read_only {
             return Ok(());
         }
-        let error = match is_writable::<D, C>(conn, was_checked).await {
-            Ok(true) => return Ok(()),
-            Ok(false) => NamedLockError::ReadOnly { name: self.name().clone(), origin: Origin::here() }.into(),
+        // MariaDB's `innodb_read_only` changes only with a restart, and reading it each time would fill the slow log.
+        let is_read_only = match was_checked {
+            true => read_state::<D, C>(conn).await.map(|state| state.is_read_only).map_err(|failed| failed.error),
+            false => query_with_retry::<D, C, _>(conn, &IsReadOnly).await,
+        };
+        let error = match is_read_only {
+            Ok(false) => return Ok(()),
+            Ok(true) => NamedLockError::ReadOnly { name: self.name().clone(), origin: Origin::here() }.into(),
             Err(error) => CampaignError::NoConnection(error.into()),
         };
         kill_own::<D, C>(conn).await;
@@ -215,7 +221,7 @@ impl Election {
     }
 
     fn broken_error(&self, source: Error) -> CampaignError {
-        NamedLockError::Broken { name: self.name().clone(), source, origin: Origin::here() }.into()
+        NamedLockError::broken(self.name().clone(), source).into()
     }
 }
 

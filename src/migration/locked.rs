@@ -21,7 +21,8 @@ use crate::{
         blocking::{Blocking, ready},
         cache,
         connection::AnyConnection,
-        proxysql, status,
+        proxysql,
+        status::TransactionStatus,
         transaction::commit_with_retry,
     },
     error::NamedLockError,
@@ -40,7 +41,7 @@ const LONGEST_IDLE_LIMIT: Duration = Duration::from_mins(5);
 
 /// Reads Diesel's table without acquiring the lock. Returns `None` if the table does not exist, or if a query fails.
 pub(super) fn history_without_lock<C: AnyConnection>(conn: &mut C) -> Result<Option<History>, MigrationError> {
-    if status::depth(conn) != Ok(0) {
+    if Blocking::depth(conn) != Ok(0) {
         return Ok(None);
     }
     // A prepared `SET` may follow.

@@ -159,12 +159,12 @@ use crate::{
         blocking::{Blocking, ready},
         cache,
         connection::{AnyConnection, NamedLockConnection},
-        proxysql, status,
+        proxysql,
+        status::TransactionStatus,
     },
     error::NamedLockError,
     lock::NamedLock,
     name::{LockName, MIGRATIONS_PREFIX as LOCK_PREFIX},
-    nesting::Origin,
     statement::backend::NamedLockBackend,
 };
 
@@ -408,13 +408,8 @@ pub fn database_lock<C: AnyConnection>(conn: &mut C) -> Result<NamedLock, Migrat
             return Err(NamedLockError::Database(failed.error).into());
         }
         // This connection is marked as broken. Say so, because the driver's error alone would suggest a server outage.
-        Err(failed) if status::depth(conn).is_err() => {
-            return Err(NamedLockError::Broken {
-                name: LockName::from_static(LOCK_PREFIX),
-                source: failed.error,
-                origin: Origin::here(),
-            }
-            .into());
+        Err(failed) if Blocking::depth(conn).is_err() => {
+            return Err(NamedLockError::broken(LockName::from_static(LOCK_PREFIX), failed.error).into());
         }
         Err(failed) => return Err(MigrationError::unplanned(failed.error)),
     };

@@ -11,7 +11,7 @@ use crate::driver::{
     cache,
     connection::AnyConnection,
     retry::pauses,
-    status,
+    status::TransactionStatus,
     transaction::roll_back,
 };
 
@@ -34,8 +34,8 @@ impl<C: AnyConnection + MigrationHarness<C::Backend>> Retrying<'_, C> {
             cache::clear(self.conn);
             // The server may have reported the abort in its response to Diesel's `ROLLBACK` or `COMMIT`. Diesel does
             // not retry a failed `ROLLBACK`, so roll back here before the next attempt.
-            if !status::is_in_test_transaction(self.conn) && ready(roll_back::<Blocking, C>(self.conn)).is_ok() {
-                status::set_no_transaction(self.conn);
+            if !Blocking::is_in_test_transaction(self.conn) && ready(roll_back::<Blocking, C>(self.conn)).is_ok() {
+                Blocking::set_no_transaction(self.conn);
             }
             thread::sleep(pause);
         }

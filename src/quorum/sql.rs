@@ -10,7 +10,7 @@ use crate::driver::{
     Driver,
     blocking::{Blocking, ready},
     connection::AnyConnection,
-    status,
+    status::TransactionStatus,
 };
 use crate::statement::{
     Statement,
@@ -61,7 +61,7 @@ pub(crate) fn catch_up<C: AnyConnection>(conn: &mut C, cluster: Cluster) -> Quer
         }
     };
     // Only the first statement of a transaction waits, and with chained commits, a transaction is always open.
-    let sql = if status::is_in_test_transaction(conn) { wait.to_owned() } else { format!("{ROLLBACK}; {wait}") };
+    let sql = if Blocking::is_in_test_transaction(conn) { wait.to_owned() } else { format!("{ROLLBACK}; {wait}") };
     ready(Blocking::batch(conn, &sql))
 }
 

@@ -9,7 +9,7 @@ use crate::{
         connection::AnyConnection,
         open_transaction::{is_checked, is_open, remember, remembered},
         state::read_state,
-        status,
+        status::TransactionStatus,
     },
     section::queries::ping,
 };
@@ -44,7 +44,7 @@ pub(super) fn require_transaction<C: AnyConnection>(conn: &mut C) -> QueryResult
         // The session may have died, or a cluster may have aborted the transaction. The hook sees either as an error.
         ready(ping::<Blocking, C>(conn))?;
     }
-    match status::depth(conn) != Ok(0) || has_raw_transaction(conn)? {
+    match Blocking::depth(conn) != Ok(0) || has_raw_transaction(conn)? {
         true => Ok(()),
         false => Err(Error::NotInTransaction),
     }

@@ -33,7 +33,7 @@ use crate::{
     driver::{
         blocking::{Blocking, ready},
         connection::AnyConnection,
-        status,
+        status::TransactionStatus,
         transaction::roll_back,
     },
     error::{NamedLockError, guard::GuardError},
@@ -369,7 +369,7 @@ where
         match self.node.server_info(conn) {
             Ok(server_info) => Reply::Refreshed(server_info),
             Err(error) => {
-                status::mark_broken(conn);
+                Blocking::mark_broken(conn);
                 self.release_and_check_in();
                 failed(error)
             }
@@ -460,10 +460,10 @@ where
     /// If the connection is marked as broken, rolls back and removes the mark. A closure's panic leaves that mark, and
     /// so does a token that a read-only server has refused. Replacing the connection would give up the node's lock.
     fn repair(&mut self, conn: &mut PooledConnection<M>) -> QueryResult<()> {
-        if status::depth(conn).is_err() {
+        if Blocking::depth(conn).is_err() {
             self.was_broken = true;
             ready(roll_back::<Blocking, _>(conn))?;
-            status::set_no_transaction(conn);
+            Blocking::set_no_transaction(conn);
         }
         Ok(())
     }
@@ -478,7 +478,7 @@ where
         match sql::catch_up(&mut ***guard, cluster) {
             Ok(()) => Reply::CaughtUp,
             Err(error) => {
-                status::mark_broken(&mut ***guard);
+                Blocking::mark_broken(&mut ***guard);
                 self.release_and_check_in();
                 failed(error)
             }
@@ -536,7 +536,7 @@ where
     /// Restores the connection's original timeouts, and puts the connection back into its pool. If the connection is
     /// marked as broken, its session is killed instead.
     fn check_in(&mut self, mut conn: PooledConnection<M>) {
-        if self.was_broken || status::depth(&mut conn).is_err() {
+        if self.was_broken || Blocking::depth(&mut conn).is_err() {
             self.discard(conn);
         } else if let Some(before) = self.original_timeouts.take() {
             ready(restore_timeouts::<Blocking, _>(&mut conn, before));

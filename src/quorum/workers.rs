@@ -13,7 +13,7 @@ use super::{
     worker_handle::WorkerHandle,
 };
 use crate::{
-    driver::{connection::AnyConnection, status},
+    driver::{blocking::Blocking, connection::AnyConnection, status::TransactionStatus},
     lock::blocking::section::kill_silently,
 };
 
@@ -115,7 +115,7 @@ where
             None => Some(task),
         };
         if let Some(Task::TakeBack(mut guard)) = unsent {
-            status::mark_broken(&mut **guard);
+            Blocking::mark_broken(&mut **guard);
             let _ = thread::Builder::new().name("named-lock-link".into()).spawn(move || kill_silently(&mut **guard));
         }
     }

@@ -24,7 +24,6 @@ use crate::{
         LockName,
         slots::{Slots, Wanted},
     },
-    nesting::Origin,
     session::{ConnectionId, IdleLimit},
     statement::{
         acquire::Response,
@@ -81,7 +80,7 @@ pub(crate) fn check<D: Driver<C>, C>(conn: &mut C, name: &LockName) -> Result<()
     match D::depth(conn) {
         Ok(0) => Ok(()),
         Ok(depth) => Err(NamedLockError::OpenTransaction { name: name.clone(), depth }),
-        Err(source) => Err(NamedLockError::Broken { name: name.clone(), source, origin: Origin::here() }),
+        Err(source) => Err(NamedLockError::broken(name.clone(), source)),
     }
 }
 
@@ -219,15 +218,10 @@ impl LockTracker {
         let name = self.names.first().clone();
         // Don't discard a session that still responds, because it may hold the lock of an outer section.
         if !OutOfSync::is(&source) && retry!(D, conn, DeferAbort(&mut self.abort), ping::<D, C>(conn).await).is_ok() {
-            return Err(NamedLockError::Interrupted {
-                name,
-                waited: deadline.elapsed(),
-                source: Some(source),
-                origin: Origin::here(),
-            });
+            return Err(NamedLockError::interrupted(name, deadline, Some(source)));
         }
         D::mark_broken(conn);
-        Err(NamedLockError::Broken { name, source, origin: Origin::here() })
+        Err(NamedLockError::broken(name, source))
     }
 
     /// Raises the section's idle limit to `limit`, but never beyond the session's original timeouts. Sends nothing if
@@ -266,7 +260,7 @@ impl LockTracker {
             Err(source) => {
                 // No lock was requested yet, but the query failed despite retries, so the connection can't be trusted.
                 self.kill::<D, C>(conn).await;
-                Err(NamedLockError::Broken { name: self.name(index).clone(), source, origin: Origin::here() })
+                Err(NamedLockError::broken(self.name(index).clone(), source))
             }
         }
     }
@@ -304,12 +298,7 @@ impl LockTracker {
                 }
                 checked
             }
-            Response::Unclear => Err(NamedLockError::Interrupted {
-                name,
-                waited: deadline.elapsed(),
-                source: None,
-                origin: Origin::here(),
-            }),
+            Response::Unclear => Err(NamedLockError::interrupted(name, deadline, None)),
             Response::GrantedUnderPseudoId => Err(self.refuse_pseudo_id::<D, C>(conn, name, deadline).await),
             Response::HeldBefore(session) => {
                 self.in_doubt = false;
@@ -337,7 +326,7 @@ impl LockTracker {
                 self.session
             );
             let source = Error::QueryBuilderError(text.into());
-            return Err(NamedLockError::Broken { name: self.name(index).clone(), source, origin: Origin::here() });
+            return Err(NamedLockError::broken(self.name(index).clone(), source));
         }
         self.session = session;
         Ok(())
@@ -355,12 +344,7 @@ impl LockTracker {
         let ownership = match who_holds::<D, C>(conn, &name).await {
             Ok(ownership) => ownership,
             Err(source) => {
-                return NamedLockError::Interrupted {
-                    name,
-                    waited: deadline.elapsed(),
-                    source: Some(source),
-                    origin: Origin::here(),
-                };
+                return NamedLockError::interrupted(name, deadline, Some(source));
             }
         };
         let seen_as = ownership.holder.unwrap_or(ownership.own_session);
@@ -374,7 +358,7 @@ impl LockTracker {
             Ok(release::Response::NotHeld | release::Response::OtherSession) => None,
             Err(source) => Some(source),
         };
-        NamedLockError::Interrupted { name, waited: deadline.elapsed(), source, origin: Origin::here() }
+        NamedLockError::interrupted(name, deadline, source)
     }
 
     async fn is_holder<D: Driver<C>, C>(&self, conn: &mut C, name: &LockName) -> bool {
@@ -410,23 +394,16 @@ impl LockTracker {
 /// Converts the error of a failed lock request to `Broken`. Use this function if the connection did not survive the
 /// error.
 fn into_broken(error: NamedLockError) -> NamedLockError {
-    match error {
+    let (name, source) = match error {
         NamedLockError::Deadlock { name, source, .. } | NamedLockError::Interrupted { name, source, .. } => {
-            NamedLockError::Broken {
-                name,
-                source: source.unwrap_or(Error::BrokenTransactionManager),
-                origin: Origin::here(),
-            }
+            (name, source)
         }
-        NamedLockError::Timeout { name, .. } => {
-            NamedLockError::Broken { name, source: Error::BrokenTransactionManager, origin: Origin::here() }
-        }
-        NamedLockError::Refused { name, source } => NamedLockError::Broken { name, source, origin: Origin::here() },
-        NamedLockError::AlreadyHeld { name, .. }
+        NamedLockError::Refused { name, source } => (name, Some(source)),
+        NamedLockError::Timeout { name, .. }
+        | NamedLockError::AlreadyHeld { name, .. }
         | NamedLockError::PseudoThreadId { name, .. }
-        | NamedLockError::OpenTransaction { name, depth: 0 } => {
-            NamedLockError::Broken { name, source: Error::BrokenTransactionManager, origin: Origin::here() }
-        }
-        other => other,
-    }
+        | NamedLockError::OpenTransaction { name, depth: 0 } => (name, None),
+        other => return other,
+    };
+    NamedLockError::broken(name, source.unwrap_or(Error::BrokenTransactionManager))
 }

@@ -21,7 +21,6 @@ use crate::{
     statement::{
         holder::{DescribeSession, LockOwnership, Process, ProcessList, WhoAmI, WhoHolds},
         ping::Ping,
-        read_only::IsReadOnly,
         slots::CountHeld,
         timeouts::ReadTimeouts,
         transaction::ROLLBACK,
@@ -139,17 +138,6 @@ pub(crate) async fn describe_session<D: Driver<C>, C>(conn: &mut C, session: Con
 /// Returns an error if the session is gone, or if every attempt was interrupted.
 pub(crate) async fn ping<D: Driver<C>, C>(conn: &mut C) -> QueryResult<()> {
     query_with_retry::<D, C, _>(conn, &Ping).await
-}
-
-/// Returns whether the server accepts writes.
-///
-/// `innodb_read_only` changes only with a restart, and querying this variable at every ping would fill MariaDB's slow
-/// log. So set `was_checked` if this session has passed the check before.
-pub(crate) async fn is_writable<D: Driver<C>, C>(conn: &mut C, was_checked: bool) -> QueryResult<bool> {
-    Ok(!match was_checked {
-        true => query_with_retry::<D, C, _>(conn, &IsReadOnly::<false>).await?,
-        false => query_with_retry::<D, C, _>(conn, &IsReadOnly::<true>).await?,
-    })
 }
 
 /// Returns the session's `wait_timeout`, which is how long the server lets the session be idle.

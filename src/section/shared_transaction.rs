@@ -13,7 +13,10 @@
 //!
 //! Each statement is sent by itself, because `KILL QUERY` inside a batch can hang the client.
 
-use diesel::result::{DatabaseErrorKind, Error, QueryResult};
+use diesel::{
+    connection::TransactionDepthChange,
+    result::{DatabaseErrorKind, Error, QueryResult},
+};
 
 use super::{queries::roll_back_raw_sql, tracker::LockTracker};
 use crate::{
@@ -60,7 +63,7 @@ impl LockTracker {
         self.transaction = Some(SharedTransaction { counts });
         let set = retry!(D, conn, RetryOn::UnknownError, self.send_savepoint::<D, C, false>(conn).await);
         set.map_err(|failed| failed.error)?;
-        D::set_in_transaction(conn)
+        D::change_depth(conn, TransactionDepthChange::IncreaseDepth)
     }
 
     pub(crate) fn has_transaction(&self) -> bool {

@@ -29,7 +29,6 @@ use crate::{
     },
     error::NamedLockError,
     name::{LockName, names::Names, slots::Slots},
-    nesting::Origin,
     session::ConnectionId,
     statement::{
         acquire,
@@ -74,7 +73,7 @@ impl LockTracker {
                 return Err(self.refuse_pseudo_id::<D, C>(conn, slots.turnstile().clone(), request.deadline).await);
             }
             Response::SlotWithoutTurnstile(_) | Response::Unclear => {
-                return Err(interrupted(slots.turnstile(), request.deadline));
+                return Err(NamedLockError::interrupted(slots.turnstile().clone(), request.deadline, None));
             }
         };
         self.take_slots::<D, C>(conn, slots, wanted, request.deadline, pause).await?;
@@ -172,10 +171,10 @@ impl LockTracker {
                     // The session that got the slot did not hold the turnstile. A proxy may have sent the statement to
                     // another session, which must not keep the slot.
                     self.check_slot::<D, C>(conn, &slots.slots()[slot], session, deadline).await?;
-                    return Err(interrupted(awaited, deadline));
+                    return Err(NamedLockError::interrupted(awaited.clone(), deadline, None));
                 }
                 Response::Full => pause = (pause * 3 / 2).clamp(FIRST_PAUSE, LONGEST_PAUSE),
-                _ => return Err(interrupted(awaited, deadline)),
+                _ => return Err(NamedLockError::interrupted(awaited.clone(), deadline, None)),
             }
             self.in_doubt = false;
             round += 1;
@@ -236,7 +235,7 @@ impl LockTracker {
             Err(source) => {
                 // No lock is in doubt, but the query failed despite retries, so the connection can't be trusted.
                 self.kill::<D, C>(conn).await;
-                Err(NamedLockError::Broken { name: slots.turnstile().clone(), source, origin: Origin::here() })
+                Err(NamedLockError::broken(slots.turnstile().clone(), source))
             }
         }
     }
@@ -271,7 +270,7 @@ impl LockTracker {
             Ok((_, session)) => Err(already_held(slots, session)),
             Err(source) => {
                 self.kill::<D, C>(conn).await;
-                Err(NamedLockError::Broken { name: self.name(self.held).clone(), source, origin: Origin::here() })
+                Err(NamedLockError::broken(self.name(self.held).clone(), source))
             }
         }
     }
@@ -326,10 +325,6 @@ async fn try_to_enter<D: Driver<C>, C>(
 
 fn already_held(slots: &Slots, session: ConnectionId) -> NamedLockError {
     NamedLockError::AlreadyHeld { name: slots.family.clone(), connection_id: Some(session) }
-}
-
-fn interrupted(name: &LockName, deadline: Deadline) -> NamedLockError {
-    NamedLockError::Interrupted { name: name.clone(), waited: deadline.elapsed(), source: None, origin: Origin::here() }
 }
 
 fn warn_of_extra_slot(slots: &Slots, session: ConnectionId) {

@@ -142,17 +142,12 @@ pub(super) fn classify_failure(
 ) -> NamedLockError {
     let name = name.clone();
     match number {
-        _ if OutOfSync::is(&source) => NamedLockError::Broken { name, source, origin: Origin::here() },
+        _ if OutOfSync::is(&source) => NamedLockError::broken(name, source),
         Some(DEADLOCK | MYSQL_NAMED_LOCK_DEADLOCK) => {
             NamedLockError::Deadlock { name, source: Some(source), origin: Origin::here() }
         }
         Some(QUERY_INTERRUPTED | MARIADB_TIME_LIMIT | MYSQL_TIME_LIMIT | NOT_RECORDED) | None => {
-            NamedLockError::Interrupted {
-                name,
-                waited: deadline.elapsed(),
-                source: Some(source),
-                origin: Origin::here(),
-            }
+            NamedLockError::interrupted(name, deadline, Some(source))
         }
         Some(_) => NamedLockError::Refused { name, source },
     }

@@ -1,7 +1,7 @@
 //! The queries that find out whether the server refuses writes.
 
 use diesel::{
-    query_builder::{AstPass, Query, QueryFragment, QueryId},
+    query_builder::{AstPass, Query, QueryFragment},
     result::QueryResult,
     sql_types::BigInt,
 };
@@ -30,33 +30,23 @@ pub(crate) fn push_is_read_only<DB: NamedLockBackend>(out: &mut AstPass<'_, '_, 
     out.push_sql(" AS SIGNED)");
 }
 
-/// Queries whether the server is read-only. On MariaDB, `innodb_read_only` is checked only if `CHECKS_INNODB` is true.
-/// On MySQL it is always checked, because that costs nothing there.
-pub(crate) struct IsReadOnly<const CHECKS_INNODB: bool>;
+/// Queries whether the server is read-only, also by MariaDB's `innodb_read_only`.
+pub(crate) struct IsReadOnly;
 
-impl<DB: NamedLockBackend, const CHECKS_INNODB: bool> QueryFragment<DB> for IsReadOnly<CHECKS_INNODB> {
+impl<DB: NamedLockBackend> QueryFragment<DB> for IsReadOnly {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
-        if CHECKS_INNODB {
-            push_is_read_only(&mut out, false);
-        } else {
-            out.push_sql("CAST(");
-            out.push_sql(READ_ONLY_IS_SET);
-            out.push_sql(" /*!50700 OR @@global.innodb_read_only */ AS SIGNED)");
-        }
+        push_is_read_only(&mut out, false);
         Ok(())
     }
 }
 
-impl<const CHECKS_INNODB: bool> Query for IsReadOnly<CHECKS_INNODB> {
+impl Query for IsReadOnly {
     type SqlType = BigInt;
 }
 
-cached!(IsReadOnly<true> => IsReadOnly<true>, IsReadOnly<false> => IsReadOnly<false>);
+cached!(IsReadOnly => IsReadOnly);
 
-impl<const CHECKS_INNODB: bool> Statement for IsReadOnly<CHECKS_INNODB>
-where
-    Self: QueryId,
-{
+impl Statement for IsReadOnly {
     type Row = i64;
     type Response = bool;
 

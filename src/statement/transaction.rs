@@ -1,4 +1,4 @@
-//! The statements that detect or end a session's transaction, and that read the settings which affect it.
+//! The statements that begin, detect or end a session's transaction, and that read the settings which affect it.
 
 use diesel::{
     query_builder::{AstPass, Query, QueryFragment},
@@ -98,6 +98,35 @@ impl<DB: NamedLockBackend> QueryFragment<DB> for FailInTransaction {
 }
 
 cached!(FailInTransaction => FailInTransaction);
+
+/// Begins a transaction. MySQL refuses to prepare `BEGIN` (error 1295), so this sends `COMMIT AND CHAIN`. Both
+/// statements commit any open transaction and then begin a new one.
+pub(crate) struct Begin;
+
+impl<DB: NamedLockBackend> QueryFragment<DB> for Begin {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
+        out.push_sql("COMMIT AND CHAIN NO RELEASE");
+        Ok(())
+    }
+}
+
+cached!(Begin => Begin);
+
+/// Commits the open transaction, whatever the `completion_type` is.
+pub(crate) const COMMIT: &str = "COMMIT AND NO CHAIN NO RELEASE";
+
+/// A prepared `COMMIT`, which takes one round trip once it is cached. `batch_execute` would take three, because it
+/// enables and disables multi-statement mode.
+pub(crate) struct Commit;
+
+impl<DB: NamedLockBackend> QueryFragment<DB> for Commit {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
+        out.push_sql(COMMIT);
+        Ok(())
+    }
+}
+
+cached!(Commit => Commit);
 
 /// Rolls back the open transaction. The options override `completion_type`, which could make a bare `ROLLBACK` begin
 /// another transaction or end the session. The crate sends this statement as text.

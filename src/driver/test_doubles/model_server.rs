@@ -136,7 +136,7 @@ scripted! {
     KillWouldCommit: (self, _server, _response) => false, vec![], [Exchange::Other];
 }
 
-impl<const CHECKS_INNODB: bool> Scripted for crate::statement::read_only::IsReadOnly<CHECKS_INNODB> {}
+impl Scripted for crate::statement::read_only::IsReadOnly {}
 
 /// Returns the state of a writable MariaDB with default settings.
 fn state(in_transaction: bool) -> SessionState {

@@ -4,18 +4,16 @@
 use std::{any::Any, collections::HashMap, panic::resume_unwind, time::Duration};
 
 use diesel::{
-    expression::QueryMetadata,
-    mysql::Mysql,
-    query_builder::Query,
+    connection::TransactionManagerStatus,
     result::{Error, QueryResult},
 };
 
 use crate::{
-    driver::Driver,
+    driver::{Driver, status::TransactionStatus},
     session::ConnectionId,
     statement::{
         Statement,
-        backend::{FromRow, Mariadb, Sql, SqlQuery},
+        backend::{FromRow, Sql, SqlQuery},
         kill::{Kill, KillOwn},
         timeouts::SetTimeouts,
         transaction::ROLLBACK,
@@ -327,6 +325,16 @@ impl Driver<FakeConnection> for FakeDriver {
     }
 
     async fn pause(_: Duration) {}
+}
+
+impl TransactionStatus<FakeConnection> for FakeDriver {
+    fn status(_: &mut FakeConnection) -> &mut TransactionManagerStatus {
+        unreachable!("{UNSUPPORTED}")
+    }
+
+    fn is_broken_transaction_manager(_: &mut FakeConnection) -> bool {
+        unreachable!("{UNSUPPORTED}")
+    }
 
     fn depth(conn: &mut FakeConnection) -> QueryResult<u32> {
         if conn.is_broken { Err(Error::BrokenTransactionManager) } else { Ok(conn.depth) }

@@ -17,7 +17,7 @@ use crate::{
     driver::{
         blocking::{Blocking, ready},
         connection::AnyConnection,
-        status,
+        status::TransactionStatus,
     },
     error::{NamedLockError, guard::KeepAliveError},
     lock::watch::{Watch, watch_guard},
@@ -95,7 +95,7 @@ where
         move || {
             let mut end = watch.ping_while(interval, &stop_receiver, || still_holds(&mut guard));
             if watch.is_lost() {
-                status::mark_broken(&mut *guard);
+                Blocking::mark_broken(&mut *guard);
                 // Wait until the `WatchedGuard` tells this thread to stop, and then kill the session. If the ping was
                 // only interrupted, the session is still alive, and the release could succeed even though we have
                 // reported a loss.
@@ -273,7 +273,7 @@ where
                 ready(watch.ping::<Blocking, C>(conn)).map(|()| true)
             });
             if watch.is_lost() {
-                status::mark_broken(conn);
+                Blocking::mark_broken(conn);
                 // Kill the session. If the ping was only interrupted, the session is still alive, and the release could
                 // succeed even though we have reported a loss. Wait for `compute` to end first, because the kill is
                 // less likely to fail then.

@@ -9,6 +9,7 @@ use std::{
 
 use diesel::{
     Connection,
+    connection::Instrumentation,
     result::{Error, QueryResult},
 };
 use log::warn;
@@ -23,7 +24,8 @@ use crate::{
         blocking::{Blocking, ready},
         cache,
         connection::AnyConnection,
-        hook, status,
+        hook,
+        status::TransactionStatus,
     },
     error::NamedLockError,
     lock::{NamedLock, owned::Owned},
@@ -225,7 +227,7 @@ impl<P: BlockingAccess> ActiveSection<P> {
 
     /// Returns how many transactions and savepoints are open, as far as Diesel knows.
     pub(crate) fn depth(&mut self) -> QueryResult<u32> {
-        status::depth(self.conn())
+        Blocking::depth(self.conn())
     }
 
     /// Returns whether the server confirms that this session holds the locks. On MariaDB, the session must also be
@@ -375,7 +377,7 @@ fn clean_up<C: AnyConnection>(conn: &mut C, step: impl FnOnce(&mut C)) {
 /// Removes the application's `Instrumentation` hook, so that it can't panic again, and then kills the session.
 pub(crate) fn kill_silently<C: AnyConnection>(conn: &mut C) {
     let kill = || {
-        status::remove_hooks(conn);
+        conn.set_instrumentation(None::<Box<dyn Instrumentation>>);
         ready(kill_own::<Blocking, C>(conn));
     };
     let _ = catch_unwind(AssertUnwindSafe(kill));

@@ -6,7 +6,8 @@ use crate::{
     driver::{
         blocking::{Blocking, ready},
         connection::AnyConnection,
-        prepared_transaction, status,
+        prepared_transaction,
+        status::TransactionStatus,
     },
     error::NamedLockError,
     name::LockName,
@@ -35,10 +36,10 @@ where
     E: From<Error>,
     F: FnOnce(&mut C) -> Result<T, E>,
 {
-    let is_test = status::is_in_test_transaction(conn);
+    let is_test = Blocking::is_in_test_transaction(conn);
     // A nested transaction is a savepoint, which only Diesel can create. So prepared statements are used only for the
     // outermost transaction.
-    let is_outermost = !is_test && status::depth(conn) == Ok(0);
+    let is_outermost = !is_test && Blocking::depth(conn) == Ok(0);
     let (mut error, mut was_healthy) = (None, false);
     let work = |conn: &mut C| {
         let earlier = watch::<Blocking, C>(conn);
@@ -50,7 +51,7 @@ where
             error = Some(work_error);
             Error::RollbackTransaction
         });
-        was_healthy = status::depth(conn).is_ok();
+        was_healthy = Blocking::depth(conn).is_ok();
         value
     };
     let outcome =
@@ -58,13 +59,13 @@ where
     // If the server refuses to release a savepoint, Diesel still counts the savepoint as open, and its rollback ends
     // only that savepoint. The next transaction would then become a savepoint too, so roll back until nothing is open.
     // The loop ends because each rollback either lowers the depth or marks the connection as broken.
-    while is_outermost && outcome.is_err() && matches!(status::depth(conn), Ok(1..)) {
+    while is_outermost && outcome.is_err() && matches!(Blocking::depth(conn), Ok(1..)) {
         let _ = C::TransactionManager::rollback_transaction(conn);
     }
     // If the connection was healthy when the closure returned and is broken now, a `ROLLBACK` must have failed.
-    let failed_to_roll_back = was_healthy && !is_test && status::depth(conn).is_err();
+    let failed_to_roll_back = was_healthy && !is_test && Blocking::depth(conn).is_err();
     if failed_to_roll_back && ready(roll_back_raw_sql::<Blocking, C>(conn)).is_ok() {
-        status::set_no_transaction(conn);
+        Blocking::set_no_transaction(conn);
     }
     let failed_to_commit = was_healthy && outcome.is_err() && error.is_none();
     if failed_to_commit {
@@ -75,7 +76,7 @@ where
     match (outcome, error) {
         (Ok(value), _) => Ok(value),
         (Err(Error::RollbackTransaction), Some(work_error)) => Err(work_error),
-        (Err(_), Some(work_error)) if failed_to_roll_back || status::depth(conn).is_err() => Err(work_error),
+        (Err(_), Some(work_error)) if failed_to_roll_back || Blocking::depth(conn).is_err() => Err(work_error),
         (Err(diesel_error), _) => Err(diesel_error.into()),
     }
 }

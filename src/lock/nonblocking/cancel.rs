@@ -9,8 +9,8 @@ use std::{
     sync::Arc,
 };
 
-use diesel::mysql::Mysql;
-use diesel_async::{AsyncConnectionCore, AsyncMysqlConnection};
+use diesel::{connection::Instrumentation, mysql::Mysql};
+use diesel_async::{AsyncConnection, AsyncConnectionCore, AsyncMysqlConnection};
 use scopeguard::ScopeGuard;
 use tokio::{runtime, time::sleep};
 
@@ -21,7 +21,8 @@ use crate::{
         close::{Closable, Handle},
         connection::nonblocking::{AnyConnection, NamedLockConnection},
         kind::Pooling,
-        status::nonblocking as status,
+        nonblocking::Nonblocking,
+        status::TransactionStatus,
     },
     lock::owned::Owned,
     section::{log_line, tracker::LockTracker},
@@ -115,14 +116,14 @@ impl<C: AnyOwnedConnection> AsyncAccess for Owned<C> {
 /// statement ends, or within a second if that statement is waiting for a lock.
 fn mark_and_close<H: Handle>(conn: &mut H, disconnect: fn(&mut H)) {
     let close = |conn: &mut H| {
-        status::mark_broken(conn.conn());
+        Nonblocking::mark_broken(conn.conn());
         disconnect(conn);
     };
     if catch_unwind(AssertUnwindSafe(|| close(conn))).is_err() {
         // Either the application's `Instrumentation` hook or the `to_connection` function of `run_within` has panicked.
         // Remove the hook and try again.
         let close_without_hooks = || {
-            status::remove_hooks(conn.conn());
+            conn.conn().set_instrumentation(None::<Box<dyn Instrumentation>>);
             close(conn);
         };
         let _ = catch_unwind(AssertUnwindSafe(close_without_hooks));

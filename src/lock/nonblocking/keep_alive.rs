@@ -23,7 +23,7 @@ use super::{
     work::catch_panic,
 };
 use crate::{
-    driver::{connection::nonblocking::AnyConnection, nonblocking::Nonblocking, status::nonblocking as status},
+    driver::{connection::nonblocking::AnyConnection, nonblocking::Nonblocking, status::TransactionStatus},
     error::guard::KeepAliveError,
     lock::{
         owned::Owned,
@@ -245,7 +245,7 @@ async fn ping_until<C: AnyConnection>(watch: &Watch, conn: &mut C, interval: Dur
         let response = watch.ping::<Nonblocking, C>(&mut pinged).await.map(|()| true);
         if !watch.record_response(sent, disarm_poison(pinged, response)) {
             watch.mark_lost();
-            status::mark_broken(conn);
+            Nonblocking::mark_broken(conn);
             // Kill the session. If the ping was only interrupted, the session is still alive, and the release could
             // succeed even though we have reported a loss.
             kill_own::<Nonblocking, C>(conn).await;

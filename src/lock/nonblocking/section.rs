@@ -14,7 +14,7 @@ use super::{
 #[cfg(feature = "job")]
 use crate::driver::access::Reborrowed;
 use crate::{
-    driver::{close::Closable, idle_scope::IdleScope, nonblocking::Nonblocking, status::nonblocking as status},
+    driver::{close::Closable, idle_scope::IdleScope, nonblocking::Nonblocking, status::TransactionStatus},
     error::NamedLockError,
     lock::owned::Owned,
     name::names::Names,
@@ -187,7 +187,7 @@ impl<P: AsyncAccess> ActiveSection<P> {
     /// Returns whether Diesel considers the connection to be outside any transaction. Diesel does not see a transaction
     /// that was begun with raw SQL.
     pub(crate) fn has_no_transaction(&mut self) -> bool {
-        matches!(status::depth(self.conn()), Ok(0))
+        matches!(Nonblocking::depth(self.conn()), Ok(0))
     }
 
     /// Returns whether the server confirms that this session holds the locks. On MariaDB, the session must also be

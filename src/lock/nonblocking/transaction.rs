@@ -12,7 +12,7 @@ use super::{
     work::{AsyncWork, catch_panic},
 };
 use crate::{
-    driver::{connection::nonblocking::AnyConnection, nonblocking::Nonblocking, status::nonblocking as status},
+    driver::{connection::nonblocking::AnyConnection, nonblocking::Nonblocking, status::TransactionStatus},
     error::NamedLockError,
     name::LockName,
     section::{
@@ -86,7 +86,7 @@ where
 {
     // Fail early if the connection is broken. If an earlier `BEGIN`, `COMMIT` or `ROLLBACK` was cancelled, Diesel would
     // panic on the next such statement in a debug build.
-    status::depth(conn)?;
+    Nonblocking::depth(conn)?;
     C::TransactionManager::begin_transaction(conn).await?;
     let earlier = watch::<Nonblocking, C>(conn);
     match work(&mut *conn).await {
@@ -95,7 +95,7 @@ where
             Err(Error::from(NamedLockError::TransactionAborted { name: name.clone() }).into())
         }
         Ok(value) => {
-            status::depth(conn)?;
+            Nonblocking::depth(conn)?;
             if let Err(refused) = C::TransactionManager::commit_transaction(conn).await {
                 roll_back_after_failed_commit::<Nonblocking, C>(conn).await;
                 return Err(refused.into());
@@ -111,13 +111,13 @@ where
 
 /// Rolls back the innermost transaction or savepoint. Returns an error only if a savepoint could not be rolled back.
 async fn roll_back<C: AnyConnection>(conn: &mut C) -> QueryResult<()> {
-    let Ok(depth) = status::depth(conn) else { return Ok(()) };
+    let Ok(depth) = Nonblocking::depth(conn) else { return Ok(()) };
     let Err(interruption) = C::TransactionManager::rollback_transaction(conn).await else { return Ok(()) };
-    if status::depth(conn).is_ok() {
+    if Nonblocking::depth(conn).is_ok() {
         return Err(interruption);
     }
     if depth == 1 && roll_back_raw_sql::<Nonblocking, C>(conn).await.is_ok() {
-        status::set_no_transaction(conn);
+        Nonblocking::set_no_transaction(conn);
     }
     Ok(())
 }

@@ -3,7 +3,6 @@
 use diesel::{connection::SimpleConnection, result::QueryResult};
 
 use super::{
-    COMMIT,
     activity::start_counting,
     batch::{fail_if, holds, quote, read, send},
     changes::Changes,
@@ -11,7 +10,7 @@ use super::{
 use crate::{
     driver::retry::has_state,
     mark::{Mark, TABLE},
-    statement::transaction::ROLLBACK,
+    statement::transaction::{COMMIT, ROLLBACK},
 };
 
 const SAVEPOINT: &str = "diesel_named_lock_migration";

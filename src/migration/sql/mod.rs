@@ -19,8 +19,6 @@ use crate::driver::{
     retry::{Failed, RetryOn, retry},
 };
 
-const COMMIT: &str = "COMMIT AND NO CHAIN NO RELEASE";
-
 /// Returns the name of the current database, if there is one.
 ///
 /// The query reads the name as UTF-8 bytes. The server would convert text to the session's character set, and replace

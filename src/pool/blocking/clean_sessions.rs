@@ -14,13 +14,10 @@ use crate::{
         connection::AnyConnection,
         proxysql,
         retry::query_with_retry,
-        status,
+        status::TransactionStatus,
     },
-    section::{
-        clean::{Cleaned, clean_session},
-        log_line::TARGET,
-    },
-    statement::transaction::ReadAutocommit,
+    section::{clean::clean_session, log_line::TARGET},
+    statement::{leftovers::Leftovers, transaction::ReadAutocommit},
 };
 
 /// An r2d2 manager that cleans each connection when it returns to the pool. The manager releases leftover named locks,
@@ -164,14 +161,14 @@ fn read_autocommit<C: AnyConnection>(conn: &mut C) -> Option<bool> {
 
 /// Releases the session's locks and rolls back its transaction. Returns whether the connection can be reused.
 fn try_clean<C: AnyConnection>(conn: &mut C, pool_autocommit: Option<bool>) -> bool {
-    if !matches!(status::depth(conn), Ok(0)) {
+    if !matches!(Blocking::depth(conn), Ok(0)) {
         // Diesel believes that a transaction is open, or can't tell. Discard the connection. If we rolled back with raw
         // SQL instead, Diesel would continue with a transaction that no longer exists.
         return false;
     }
-    let keep_transaction = status::is_in_test_transaction(conn);
+    let keep_transaction = Blocking::is_in_test_transaction(conn);
     let cleaned = ready(clean_session::<Blocking, C>(conn, keep_transaction));
-    let Cleaned { session, locks, transaction, autocommit } = match cleaned {
+    let (Leftovers { session, locks, autocommit, .. }, transaction) = match cleaned {
         Ok(cleaned) => cleaned,
         Err(error) => {
             warn!(target: TARGET, "the pool closes a connection whose session could not be cleaned: {error}");

@@ -13,7 +13,7 @@ use diesel::r2d2::{ManageConnection, PooledConnection};
 
 use super::{Attempt, NotAcquired};
 use crate::{
-    driver::{connection::AnyConnection, status},
+    driver::{blocking::Blocking, connection::AnyConnection, status::TransactionStatus},
     error::NamedLockError,
     nesting::Origin,
     quorum::{
@@ -263,10 +263,10 @@ where
         }
         if has_panicked {
             // The closure panicked, so the connection is in an unknown state and must not return to its pool.
-            status::mark_broken(&mut **guard);
+            Blocking::mark_broken(&mut **guard);
         }
         self.is_home_broken =
-            !continues_transaction && self.open_transaction() == Some(node) && status::depth(&mut **guard).is_err();
+            !continues_transaction && self.open_transaction() == Some(node) && Blocking::depth(&mut **guard).is_err();
         self.workers.give_back(node, guard);
     }
 
