@@ -438,7 +438,8 @@ where
             let waits_for_home = !deadline.has_passed() && admitted.elapsed().as_secs() < idle_limit.seconds();
             match attempt.acquire(waits_for_home).and_then(|()| prepare(&mut attempt)) {
                 Ok(prepared) => return Ok((QuorumGuard::new(attempt, admission), prepared)),
-                Err(NotAcquired::HomeIsBusy | NotAcquired::NoHome(_)) if !deadline.has_passed() => {}
+                Err(NotAcquired::HomeIsBusy | NotAcquired::NoHome(_) | NotAcquired::Lost(_))
+                    if !deadline.has_passed() => {}
                 Err(NotAcquired::NoHome(error) | NotAcquired::Lost(error)) => return Err(error.into()),
                 Err(NotAcquired::TimedOut | NotAcquired::HomeIsBusy) => {
                     return Err(NotEntered::TimedOut { attempt: Some(Box::new(attempt)), deadline });

@@ -86,10 +86,33 @@ fn a_standby_that_cannot_hold_a_writable_node_waits_until_it_can() {
     kill_9(&cluster.servers[2]);
     cluster.release(&[1, 0]);
     quorum.acquire(&lock(NAME)).unwrap().release().unwrap();
-    assert!(!cluster.standbys[0].is_finished());
+    assert!(!cluster.standbys[0].is_finished(), "{:?}", cluster.standbys.remove(0).join());
     set_read_only(&cluster.servers[1], "OFF");
     cluster.standbys.remove(0).join().unwrap().unwrap();
     assert_eq!(number(&mut cluster.holder[1], "SELECT COUNT(*) AS number FROM writes"), Some(1));
+}
+
+#[test]
+fn a_standby_that_loses_its_majority_before_its_closure_starts_keeps_waiting() {
+    let mut cluster = Cluster::start();
+    cluster.add_patient_standby();
+    // Without a writable node, the standby keeps all nodes, and waits for a promotion.
+    set_read_only(&cluster.servers[0], "ON");
+    wait_until_server_info_expires();
+    cluster.release(&[2, 1, 0]);
+    let mut sessions = [None; 3];
+    wait_until("the standby to hold all nodes", || {
+        sessions = holders(&cluster.servers, NAME);
+        sessions.iter().all(Option::is_some)
+    });
+    wait_until_server_info_expires();
+    for (conn, session) in cluster.holder.iter_mut().zip(sessions) {
+        // The standby may already have closed this session after it lost another one.
+        let _ = conn.batch_execute(&format!("KILL {}", session.unwrap()));
+    }
+    cluster.promote(0);
+    cluster.standbys.remove(0).join().unwrap().unwrap();
+    assert_eq!(number(&mut cluster.holder[0], "SELECT COUNT(*) AS number FROM writes"), Some(1));
 }
 
 /// The query fails on a node that the standby holds, and on one that is busy. The connections are otherwise healthy, so

@@ -87,7 +87,7 @@ pub(super) enum NotAcquired {
     HomeIsBusy,
     /// No member could be the home. The next attempt may succeed.
     NoHome(QuorumError),
-    /// The lock was lost before the closure could start.
+    /// The lock was lost before the closure could start. The next attempt may succeed.
     Lost(QuorumError),
 }
 
