@@ -45,7 +45,8 @@ fn a_rival_that_is_granted_two_nodes_at_different_times_does_not_enter() {
 /// after each fault. The rivals must enter only after its release, with the first node as their home.
 fn assert_guard_survives(faults: &[Fault], timeout: Duration) {
     let (mut servers, name) = (start_three_servers(), unique_name("rivals"));
-    let guard = quorum_of(&servers).acquire(&lock(&name).idle_limit(IDLE_LIMIT)).unwrap();
+    // While one node is down, a single late check loses the majority for good, so allow for a busy machine.
+    let guard = quorum_of(&servers).acquire(&lock(&name).idle_limit(SHORT_IDLE_LIMIT)).unwrap();
     let quorums = [(); 2].map(|()| quorum_of(&servers));
     // If both timeouts expired together, the holder could regain a node just because nobody is waiting at that moment.
     let timeouts = [timeout, timeout.mul_f64(1.37)];
