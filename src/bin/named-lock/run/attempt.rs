@@ -110,9 +110,14 @@ pub async fn attempt(
             None => attempt.with_lock(conn, &lock).await,
         }
     };
+    let started = Instant::now();
     let stuck = tokio::select! {
         biased;
-        result = work => return result,
+        result = work => match result {
+            // The library's own time limit expires just after ours, so a busy process finds that both have expired.
+            Err(NotRun::Disconnected(_)) if started.elapsed() >= limit_before => Phase::Waiting,
+            result => return result,
+        },
         stuck = watchdog.expired(phases) => stuck,
     };
     let Phase::Ended(status) = stuck else { return Err(NotRun::Disconnected(Failure::no_response())) };
