@@ -133,7 +133,7 @@ impl SingletonJob {
     /// it is [never retried](crate::docs::jobs#a-partly-committed-run) if it fails or is killed after that commit.
     ///
     /// While `work` runs, the session's `autocommit` is off, and the transaction has already written to the ledger. So
-    /// send any `SET TRANSACTION` before the call, as `SET SESSION TRANSACTION`.
+    /// send settings that a transaction forbids, such as `SET SESSION TRANSACTION` or `sql_log_bin`, before the call.
     ///
     /// A run takes 25 round trips on MariaDB and 29 on MySQL, and two more for a period or a key. `lock_per_key` adds
     /// another four.

@@ -408,7 +408,7 @@ impl JobError {
 
 pub(super) fn given_up(key: &Option<String>, attempts: u64, committed_early: bool) -> String {
     match committed_early {
-        true => format!("{} was given up, because its run has committed a part of its work", subject(key)),
+        true => format!("{} was given up, because it may have committed a part of its work", subject(key)),
         false => format!("{} was given up after attempt {attempts}", subject(key)),
     }
 }

@@ -80,11 +80,11 @@ impl From<JobError> for Failure {
                 let (what, when) = if key.is_some() { ("key", "") } else { ("period", " before the period ends") };
                 let reason = match committed_early {
                     true => &format!(
-                        "with a part of its work committed; check the data, then use `make-due` or `mark-done`{when}"
+                        ", with its work perhaps partly committed; check the data, then use `make-due` or `mark-done`{when}"
                     ),
-                    false => &format!("after attempt {attempts} (--max-attempts)"),
+                    false => &format!(" after attempt {attempts} (--max-attempts)"),
                 };
-                let text = format!("job `{job}` has failed for this {what}, and is given up {reason}");
+                let text = format!("job `{job}` has failed for this {what}, and is given up{reason}");
                 Self { status: exit_status::NOT_ACQUIRED, text }
             }
             JobError::OtherKeyRunning { .. } | JobError::OtherWorkRunning { .. } | JobError::RunInProgress { .. } => {
