@@ -170,6 +170,8 @@ fn a_read_only_server_counts_as_down_unless_it_is_allowed() {
     testkit::clusters::wait_until_waiting_on(&server);
     set_read_only(1).unwrap();
     assert_eq!([active.status(), standby.status()], [76, 69]);
+    let lost = active.finish();
+    assert!(lost.stderr.contains("the server has become read-only"), "{}", lost.stderr);
     let refused = standby.finish();
     assert_eq!(refused.stdout, "");
     assert_one_message(&refused.stderr, "--allow-read-only");
