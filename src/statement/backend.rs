@@ -49,6 +49,7 @@ where
 {
 }
 
+/// Names the two backends as associated types of every type, so that [`SqlQuery`] can put bounds on them.
 pub trait Backends {
     type Mysql;
     type Mariadb;
