@@ -372,67 +372,6 @@ impl SingletonJob {
             disarm_poison(conn, result)
         }
     }
-
-    /// Makes the job or its key due again. See the blocking
-    /// [`SingletonJob::make_due`](crate::job::SingletonJob::make_due) for details.
-    ///
-    /// If the future is dropped before it completes, the connection is closed.
-    ///
-    /// # Errors
-    ///
-    /// Returns the same errors as the blocking version.
-    #[expect(clippy::manual_async_fn, reason = "`Send` is part of the signature, also for generic callers")]
-    pub fn make_due<C: AnyConnection>(&self, conn: &mut C) -> impl Future<Output = Result<(), JobError>> + Send {
-        async move {
-            let mut conn = poison_on_drop(conn);
-            let result = self.0.waive_last_run::<Nonblocking, C>(&mut conn).await;
-            disarm_poison(conn, result)
-        }
-    }
-
-    /// Records a success without running anything. See the blocking
-    /// [`SingletonJob::mark_done`](crate::job::SingletonJob::mark_done) for details.
-    ///
-    /// If the future is dropped before it completes, the connection is closed.
-    ///
-    /// # Errors
-    ///
-    /// Returns the same errors as the blocking version.
-    #[expect(clippy::manual_async_fn, reason = "`Send` is part of the signature, also for generic callers")]
-    pub fn mark_done<C: AnyConnection>(&self, conn: &mut C) -> impl Future<Output = Result<(), JobError>> + Send {
-        async move {
-            let mut preparing = poison_on_drop(&mut *conn);
-            let lock = self.0.prepare_mark::<Nonblocking, C>(&mut preparing).await;
-            let lock = disarm_poison(preparing, lock)?;
-            let mut active = match section::begin(conn, lock.locks().clone(), lock.request()?).await {
-                Ok(active) => active,
-                Err(failure) => return Err(failure.with_holder().await.into_parts().1.into()),
-            };
-            let recorded = self.0.record_done::<Nonblocking, C>(active.conn()).await;
-            active.finish(recorded).await.section.into_result()
-        }
-    }
-
-    /// Removes the job's old keys from the ledger, in batches. See the blocking
-    /// [`SingletonJob::remove_keys_older_than`](crate::job::SingletonJob::remove_keys_older_than) for details.
-    ///
-    /// If the future is dropped before it completes, the connection is closed.
-    ///
-    /// # Errors
-    ///
-    /// Returns the same errors as the blocking version.
-    #[expect(clippy::manual_async_fn, reason = "`Send` is part of the signature, also for generic callers")]
-    pub fn remove_keys_older_than<C: AnyConnection>(
-        &self,
-        conn: &mut C,
-        age: Duration,
-    ) -> impl Future<Output = Result<u64, JobError>> + Send {
-        async move {
-            let mut conn = poison_on_drop(conn);
-            let result = self.0.remove_keys::<Nonblocking, C>(&mut conn, age).await;
-            disarm_poison(conn, result)
-        }
-    }
 }
 
 impl From<job::SingletonJob> for SingletonJob {

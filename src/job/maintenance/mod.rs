@@ -1,4 +1,11 @@
 //! The implementation of `make_due` and `remove_keys_older_than`.
+//!
+//! `blocking` and `nonblocking` contain those public methods, and `mark_done`.
+
+#[cfg(feature = "blocking")]
+mod blocking;
+#[cfg(feature = "async")]
+mod nonblocking;
 
 use std::time::{Duration, UNIX_EPOCH};
 

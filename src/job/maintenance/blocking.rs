@@ -1,0 +1,89 @@
+//! The methods that change the ledger without running the job, on blocking connections.
+
+use std::time::Duration;
+
+use crate::{
+    driver::{
+        blocking::{Blocking, ready},
+        connection::AnyConnection,
+    },
+    job::{JobError, SingletonJob},
+    lock::blocking::section,
+};
+
+impl SingletonJob {
+    /// Makes the job or its key due again, so that it can run and succeed one more time. The count of attempts starts
+    /// again, so the job or key is no longer [given up](crate::job::JobStatus::given_up). The rest of the status does not
+    /// change.
+    ///
+    /// If the job has a key, only that key becomes due, and its next run does not wait for
+    /// [`at_most_every`](Self::at_most_every). A key that has never run is not affected.
+    ///
+    /// This method does not acquire the lock, and does not wait for a run in progress. That run continues, and the job
+    /// is due when it has ended. But the method is refused during a `run_transaction` for the key or interval, because
+    /// that transaction has locked the ledger's row.
+    ///
+    /// The account needs the `UPDATE` privilege on the ledger. Like a run, this method commits the open transaction of
+    /// a session without autocommit.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`JobError::RunInProgress`], [`JobError::OutdatedLedger`] or any error of [`status`](Self::status).
+    /// Inside a transaction, returns [`OpenTransaction`](crate::NamedLockError::OpenTransaction).
+    pub fn make_due<C: AnyConnection>(&self, conn: &mut C) -> Result<(), JobError> {
+        ready(self.waive_last_run::<Blocking, C>(conn))
+    }
+
+    /// Records a success without running anything, whatever the job's attempts and backoff. This also ends the alarm
+    /// of a job or key that is [given up](crate::job::JobStatus::given_up). The success counts as one more run.
+    ///
+    /// If the job has a key, only that key is marked, even if it has never run. Otherwise, the job's last run decides:
+    ///
+    /// | the last run | the success counts for |
+    /// |---|---|
+    /// | has failed, or was abandoned | the period or interval of that run, so that a later one is still due |
+    /// | has succeeded, and has ended in the current period or interval | nothing, so it is safe to repeat the call |
+    /// | has succeeded earlier or was [made due](Self::make_due), or there is none | the current period or interval |
+    ///
+    /// The job needs no options apart from its key or interval, because the ledger knows the periods of the last run.
+    ///
+    /// The method briefly holds the job's lock, for which it waits for 2 seconds, or longer with
+    /// [`wait_for_lock`](Self::wait_for_lock). The account needs the same privileges as for a run.
+    ///
+    /// ```no_run
+    /// # use diesel::MysqlConnection;
+    /// # use diesel_named_lock::job::{JobError, SingletonJob};
+    /// # fn settle(conn: &mut MysqlConnection) -> Result<(), JobError> {
+    /// SingletonJob::new("shop:invoices")?.once_for("2026-11-24").mark_done(conn)
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns [`JobError::RunInProgress`] during a run of the job or key, and
+    /// [`Timeout`](crate::NamedLockError::Timeout) if other work holds the job's lock. Both are transient. The other
+    /// errors are those of [`make_due`](Self::make_due) and of a section.
+    pub fn mark_done<C: AnyConnection>(&self, conn: &mut C) -> Result<(), JobError> {
+        let lock = ready(self.prepare_mark::<Blocking, C>(conn))?;
+        let mut active = section::enter(conn, &lock)?;
+        let recorded = ready(self.record_done::<Blocking, C>(active.conn()));
+        active.finish(recorded).1.into_result()
+    }
+
+    /// Removes each of the job's keys whose last run ended more than `age` ago, and returns the number of removed keys.
+    /// **A removed key is due again.**
+    ///
+    /// The age of an abandoned run counts from its start. A key that is running is not removed. Keys are deleted and
+    /// committed in batches of 500, so that other runs are not held up.
+    ///
+    /// The account needs the `DELETE` privilege on the ledger. Like a run, this method commits the open transaction of
+    /// a session without autocommit.
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of [`status`](Self::status), or [`OpenTransaction`](crate::NamedLockError::OpenTransaction)
+    /// inside a transaction. Some keys may already have been removed when an error occurs.
+    pub fn remove_keys_older_than<C: AnyConnection>(&self, conn: &mut C, age: Duration) -> Result<u64, JobError> {
+        ready(self.remove_keys::<Blocking, C>(conn, age))
+    }
+}
