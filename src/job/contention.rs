@@ -54,6 +54,9 @@ impl SingletonJob {
         request: Request,
         contention: &mut Option<Contention>,
     ) -> Result<Request, Skip> {
+        if self.fails_if_busy {
+            return Err(JobError::from(error).into());
+        }
         let NamedLockError::Timeout { name, holder, .. } = error else { return Err(JobError::from(error).into()) };
         if !self.has_ledger() {
             return Err(Skip::Busy(holder));

@@ -110,6 +110,14 @@ impl SingletonJob {
         self
     }
 
+    /// Makes a call return the lock's timeout if the lock is busy, without finding out what its holder is doing, which
+    /// can take seconds. This method exists for the `named-lock` program, and is not part of the public API.
+    #[cfg(feature = "cli")]
+    #[doc(hidden)]
+    pub fn fail_if_busy(self) -> Self {
+        Self(job::SingletonJob { wait: Some(Duration::ZERO), fails_if_busy: true, ..self.0 })
+    }
+
     /// Waits up to `timeout` for the lock. See the blocking
     /// [`SingletonJob::wait_for_lock`](crate::job::SingletonJob::wait_for_lock) for details.
     pub fn wait_for_lock(self, timeout: Duration) -> Self {

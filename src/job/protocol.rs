@@ -43,6 +43,9 @@ use crate::{
 
 const MAX_PING_INTERVAL: Duration = Duration::from_secs(1);
 
+/// How long a job that fails if its lock is busy still waits for other keys to record their starts.
+const BRIEF_START_WAIT: Duration = Duration::from_millis(250);
+
 /// The default idle limit of `run_kept_alive`, which is also that of the program `named-lock`.
 const KEPT_ALIVE_IDLE_LIMIT: Duration = Duration::from_mins(1);
 
@@ -144,7 +147,8 @@ impl SingletonJob {
     /// Returns the job's lock, which a run with `lock_per_key` holds while it records its start. The request waits even
     /// without `wait_for_lock`, because other keys hold the job's lock only briefly.
     pub(super) fn start_lock(&self) -> Result<(Names, Request), JobError> {
-        let lock = self.lock.clone().timeout(self.wait.unwrap_or_default().max(NamedLock::DEFAULT_TIMEOUT));
+        let shortest = if self.fails_if_busy { BRIEF_START_WAIT } else { NamedLock::DEFAULT_TIMEOUT };
+        let lock = self.lock.clone().timeout(self.wait.unwrap_or_default().max(shortest));
         Ok((Names::One(self.job_lock()), Request { idle_limit: None, ..lock.request()? }))
     }
 

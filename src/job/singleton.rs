@@ -123,6 +123,8 @@ pub struct SingletonJob {
     pub(super) fails_if_given_up: bool,
     #[cfg(feature = "cli")]
     pub(super) second_lock: Option<NamedLock>,
+    /// Whether a busy lock ends the call at once, with a timeout. Only the program `named-lock` sets this.
+    pub(super) fails_if_busy: bool,
     /// The case-folded name of the connection's database, for a job with `per_database`. It is set only in the copy of
     /// the job that `resolve_database` returns.
     pub(super) database: Option<String>,
@@ -174,6 +176,7 @@ impl SingletonJob {
             fails_if_given_up: false,
             #[cfg(feature = "cli")]
             second_lock: None,
+            fails_if_busy: false,
             database: None,
             is_kept_alive: false,
             is_transactional: false,
