@@ -59,6 +59,8 @@ mod outcome;
 mod period;
 mod protocol;
 mod redaction;
+#[allow(dead_code)]
+mod report;
 mod row;
 mod server_time;
 mod singleton;
