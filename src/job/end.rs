@@ -6,7 +6,7 @@ use diesel::result::Error;
 use log::warn;
 
 use super::{
-    error::{JobError, check_the_data, given_up},
+    error::JobError,
     error_text::{error_text, panic_text, storable_error},
     ledger,
     outcome::JobOutcome,
@@ -61,7 +61,7 @@ impl SingletonJob {
                 let text = error_text(&error);
                 let committed_early = self.record_failure::<D, C>(conn, started, &text, has_committed).await;
                 return Err(if committed_early && self.is_transactional {
-                    self.committed_early(text).into()
+                    self.committed_early_error(&started.run, text).into()
                 } else {
                     error
                 });
@@ -70,7 +70,7 @@ impl SingletonJob {
         if tracker.has_transaction() {
             self.commit_with_work::<D, C>(conn, tracker, started).await?;
         } else if let Err(source) = ledger::commit_success::<D, C>(conn, self.ended_rows(started), None).await {
-            return Err(JobError::NotRecorded { job: self.name().clone(), source }.into());
+            return Err(self.not_recorded_error(&started.run, source).into());
         }
         self.copy_end_to_job_row::<D, C>(conn, started, None).await;
         Ok(JobOutcome::Ran(value))
@@ -133,14 +133,10 @@ impl SingletonJob {
         let committed_early =
             !tracker.was_killed() && self.record_failure::<D, C>(conn, started, &cause, has_committed).await;
         if committed_early {
-            self.committed_early(cause)
+            self.committed_early_error(&started.run, cause)
         } else {
             JobError::CommitFailed { job: self.name().clone(), source }
         }
-    }
-
-    fn committed_early(&self, cause: String) -> JobError {
-        JobError::CommittedEarly { job: self.name().clone(), key: self.key.clone(), cause }
     }
 
     /// Rolls back the transaction of `run_transaction`, and records that the closure has panicked. `closure_end` is the
@@ -185,11 +181,11 @@ impl SingletonJob {
             Ok(()) => self.copy_end_to_job_row::<D, C>(conn, started, Some(&text)).await,
             Err(error) => warn!(target: TARGET, "job `{name}`: could not record the run's result: {error}"),
         }
-        let (key, attempt) = (&started.run.key, started.run.attempt);
+        let attempt = started.run.attempt;
         if committed_early {
-            warn!(target: TARGET, "job `{name}`: {}; {}", given_up(key, attempt, true), check_the_data(key.is_some()));
+            self.warn_given_up(&started.run, true);
         } else if self.policy.is_last_attempt(attempt) || recorded.is_ok() && self.policy.is_last_if_failed(attempt) {
-            warn!(target: TARGET, "job `{name}`: {}", given_up(key, attempt, false));
+            self.warn_given_up(&started.run, false);
         }
         committed_early
     }

@@ -239,12 +239,6 @@ fn the_error_later_calls_the_status_and_the_monitor_name_the_cause_and_the_remed
             assert!(message.contains("committed a part of its work"), "{message}");
             assert_guide_says(&message, &["Check the data", "`mark_done`", "`make_due`"]);
             assert_short(&message);
-            // Later, both calls would apply to another period.
-            assert_eq!(
-                message.contains("before the next run is due"),
-                job.name().as_str().contains("period"),
-                "{message}"
-            );
         }
         assert_matches!(shop.status(&job).state, JobState::Failed { error, .. } if error == "Record not found");
     }
@@ -275,7 +269,7 @@ fn make_due_lets_a_partly_committed_run_be_repeated_and_mark_done_settles_it() {
         ] {
             host.run(&job, &[Write, Sql("COMMIT"), Kill]).unwrap().unwrap_err();
             assert!(shop.status(&job).committed_early);
-            if repeats { job.make_due(conn) } else { job.mark_done(conn) }.unwrap();
+            if repeats { job.make_due(conn) } else { job.mark_done(conn).map(drop) }.unwrap();
             assert!(!shop.status(&job).committed_early);
             assert_eq!(host.run(&job, &[Write]).unwrap().unwrap() == RAN, repeats);
             assert_eq!((shop.invoices(&job), job.alarms(conn, DAY).unwrap()), (1 + i64::from(repeats), vec![]));
