@@ -17,6 +17,8 @@ impl SingletonJob {
     /// | `lock_per_key` | `once_for` | `at_most_every` |
     /// | `retry_backoff`, `max_attempts` | `once_per`, `once_for` or `at_most_every` | `no_retry_after_failure` |
     ///
+    /// [`for_period`](Self::for_period) is only for repairs, so this check refuses it.
+    ///
     /// # Errors
     ///
     /// Returns one of the variants of [`JobError`] whose name begins with `Invalid`, or
@@ -26,6 +28,10 @@ impl SingletonJob {
         let Policy { interval, period, offset, no_retry_after_failure, .. } = self.policy;
         let (has_key, retries) = (self.key.is_some(), self.policy.limits_retries());
         let conflicts = [
+            (
+                self.named_period.is_some(),
+                "`for_period` is only for `make_due` and `mark_done`: run a past period as a key",
+            ),
             (offset.is_some() && period.is_none(), "`offset` needs `once_per`"),
             (period.is_some() && interval.is_some(), "`once_per` excludes `at_most_every`: choose one"),
             (period.is_some() && has_key, "`once_per` excludes `once_for`: put the key into the job's name"),
@@ -75,6 +81,9 @@ impl SingletonJob {
             return self.invalid_options(format!(
                 "invalid backoff from {first:?} to {max:?}: both must be greater than zero and at most 1000 years, the shorter first"
             ));
+        }
+        if self.named_period.is_some() && (self.key.is_some() || interval.is_some()) {
+            return self.invalid_options("`for_period` excludes `once_for` and `at_most_every`".into());
         }
         if max_attempts == Some(0) {
             return self.invalid_options("the maximum of attempts must be at least 1".into());

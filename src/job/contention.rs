@@ -161,9 +161,13 @@ impl SingletonJob {
         {
             return Ok(());
         }
+        let is_scheduled_run =
+            snapshot.job.as_ref().zip(holder.as_deref()).is_some_and(|(row, holder)| {
+                is_run_of(row, holder) && row.flags().is_none_or(|flags| !flags.is_for_key)
+            });
         let job = self.name().clone();
         Err(Skip::Error(match self.key.clone() {
-            Some(key) => JobError::OtherKeyRunning { job, key, holder, origin: Origin::here() },
+            Some(key) => JobError::OtherKeyRunning { job, key, holder, is_scheduled_run, origin: Origin::here() },
             None => JobError::OtherWorkRunning { job, holder, origin: Origin::here() },
         }))
     }
@@ -206,7 +210,7 @@ impl SingletonJob {
     ) -> Result<bool, JobError> {
         let is_active = holder.state_for.is_some_and(|time| time < START_TIME)
             || holder.statement.as_ref().is_some_and(|statement| statement.contains("named_lock_ledger"));
-        let is_holders_run = |row: &Row| !row.has_ended() && holder.connection_id == row.connection_id;
+        let is_holders_run = |row: &Row| is_run_of(row, holder);
         if !is_active || snapshot.rows().any(is_holders_run) {
             return Ok(false);
         }
@@ -234,6 +238,10 @@ impl SingletonJob {
         ledger::end_read::<D, C>(conn, snapshot.autocommits()).await.map_err(|failed| self.ledger_error(failed))?;
         Ok(snapshot)
     }
+}
+
+fn is_run_of(row: &Row, session: &SessionInfo) -> bool {
+    !row.has_ended() && session.connection_id == row.connection_id
 }
 
 fn busy(holder: Option<&SessionInfo>) -> Skip {

@@ -1,9 +1,13 @@
 //! The error of a job.
 
-use std::time::{Duration, SystemTime};
+use std::{
+    ops::Range,
+    time::{Duration, SystemTime},
+};
 
 use jiff::fmt::friendly::SpanPrinter;
 
+use super::report::{check_the_data_and_code, for_this_run, given_up, subject};
 use crate::{
     driver::retry::Failed,
     error::{NamedLockError, recover, text::held_by},
@@ -22,22 +26,12 @@ const CREATE_LEDGER: &str = "select the right database; if the table is missing,
                              `migrations/00000000000002-namedlock_create_named_lock_ledger/up.sql` (in an empty \
                              ledger, every job and key is due)";
 
-/// Returns the advice for a run that is given up because it has committed a part of its work. Without a key, both calls
-/// would apply to another run once the job is due again.
-pub(super) fn check_the_data(has_key: bool) -> String {
-    let when = if has_key { "" } else { " before the next run is due" };
-    format!(
-        "check the data, then call `make_due` or `mark_done`{when}; see docs/jobs.md#a-partly-committed-run in \
-         diesel-named-lock"
-    )
-}
-
 /// An error of a [`SingletonJob`](crate::job::SingletonJob). The message names the job, and says what happened and what
 /// to do.
 ///
 /// | Has the closure run? | Variants |
 /// |---|---|
-/// | **No** | [`InvalidInterval`](Self::InvalidInterval), [`InvalidRetryTime`](Self::InvalidRetryTime), [`InvalidKey`](Self::InvalidKey), [`NoLedger`](Self::NoLedger), [`Ledger`](Self::Ledger), [`InvalidOptions`](Self::InvalidOptions), [`OutdatedLedger`](Self::OutdatedLedger), [`OtherKeyRunning`](Self::OtherKeyRunning), [`OtherWorkRunning`](Self::OtherWorkRunning), [`TwoSchedules`](Self::TwoSchedules), [`GivenUp`](Self::GivenUp), [`RunInProgress`](Self::RunInProgress) |
+/// | **No** | [`InvalidInterval`](Self::InvalidInterval), [`InvalidRetryTime`](Self::InvalidRetryTime), [`InvalidKey`](Self::InvalidKey), [`NoLedger`](Self::NoLedger), [`Ledger`](Self::Ledger), [`InvalidOptions`](Self::InvalidOptions), [`OutdatedLedger`](Self::OutdatedLedger), [`OtherKeyRunning`](Self::OtherKeyRunning), [`OtherWorkRunning`](Self::OtherWorkRunning), [`TwoSchedules`](Self::TwoSchedules), [`GivenUp`](Self::GivenUp), [`RunInProgress`](Self::RunInProgress), [`NoSchedule`](Self::NoSchedule), [`PeriodOver`](Self::PeriodOver), [`UnknownPeriod`](Self::UnknownPeriod) |
 /// | **Yes**, but the run's result could not be recorded | [`NotRecorded`](Self::NotRecorded), [`CommitFailed`](Self::CommitFailed) |
 /// | **Yes**, and it has failed after a part of its work was committed | [`CommittedEarly`](Self::CommittedEarly) |
 /// | It depends on the inner error | [`Lock`](Self::Lock) |
@@ -154,8 +148,9 @@ pub enum JobError {
     /// With autocommit off, the closure's uncommitted writes may have been rolled back, because they are committed
     /// together with the end of the run.
     ///
-    /// If the work is complete and the status shows no success, call [`mark_done`](super::SingletonJob::mark_done) to
-    /// keep the job from running again.
+    /// If the work is complete, call [`mark_done`](super::SingletonJob::mark_done) for the run's key or
+    /// [period](super::SingletonJob::for_period), to keep the job from running again. That call changes nothing if the
+    /// end was recorded after all.
     ///
     /// This error can occur if the connection breaks. It also occurs if the closure leaves the session in one of these
     /// states, in which the end of the run can't be recorded:
@@ -168,14 +163,24 @@ pub enum JobError {
     /// * The server has rolled back a transaction that raw SQL began. The closure's writes in that transaction are
     ///   lost.
     #[error(
-        "job `{job}` has run and succeeded, but its ledger did not confirm that: {source}; the job may run again; to \
-         prevent that, call `mark_done`, unless its status shows the success",
+        "job `{job}` has run and succeeded{}, but its ledger did not confirm that: {source}; the job may run again; to \
+         prevent that, call `mark_done`{}",
+        if key.is_some() { format!(" for {}", subject(.key, &None)) } else { String::new() },
+        if key.is_none() && period.is_none() {
+            ", unless its status shows the success or a later run".to_owned()
+        } else {
+            for_this_run(key.is_some(), .period)
+        },
         job = .job.escaped()
     )]
     #[non_exhaustive]
     NotRecorded {
         /// The job.
         job: LockName,
+        /// The job's key, if it has one.
+        key: Option<String>,
+        /// The period of the run, if the job has periods.
+        period: Option<Range<SystemTime>>,
         /// Diesel's error. It is [`NotFound`](diesel::result::Error::NotFound) if the ledger row of this run has been
         /// deleted, or now belongs to another run.
         r#source: Diesel,
@@ -185,9 +190,8 @@ pub enum JobError {
     /// was rolled back, or the server did not confirm the commit. It is safe to call the job again, because the ledger
     /// shows what was stored. If nothing was, the run counts as an attempt, so the job's options for retries apply.
     ///
-    /// For example, this error occurs if the connection breaks during the commit, if a cluster rejects the commit, if
-    /// the closure has ignored an error that ends the transaction, such as a deadlock, or if a procedure has rolled
-    /// back.
+    /// For example, this error occurs if the connection breaks during the commit, if a cluster rejects the commit, or
+    /// if the closure has ignored an error that ends the transaction, such as a deadlock.
     #[error(
         "job `{job}` has run, but its commit failed or was not confirmed: {source}; call the job again, which repeats \
          the work only if it was not stored",
@@ -201,16 +205,18 @@ pub enum JobError {
         r#source: Diesel,
     },
 
-    /// A run of [`run_transaction`](super::SingletonJob::run_transaction) has failed after a statement such as
-    /// `TRUNCATE`, or a procedure, had [committed a part of its work](crate::docs::jobs#a-partly-committed-run). A
+    /// A run of [`run_transaction`](super::SingletonJob::run_transaction) has failed, but [a part of its work may be
+    /// stored](crate::docs::jobs#a-partly-committed-run), for example because `TRUNCATE` or a procedure has committed,
+    /// or because a MyISAM table can't roll back. A
     /// retry could repeat that part, so the run's period, key or interval is given up. Check the data, and then
-    /// call [`make_due`](super::SingletonJob::make_due) or [`mark_done`](super::SingletonJob::mark_done).
+    /// call [`make_due`](super::SingletonJob::make_due) or [`mark_done`](super::SingletonJob::mark_done) for the
+    /// run's key or [period](super::SingletonJob::for_period).
     ///
     /// This error replaces the closure's own error.
     #[error(
         "job `{job}` has failed: {cause}; {}; {}",
-        given_up(.key, 1, true),
-        check_the_data(.key.is_some()),
+        given_up(.key, .period, 1, true),
+        check_the_data_and_code(.key.is_some(), .period),
         job = .job.escaped()
     )]
     #[non_exhaustive]
@@ -219,6 +225,8 @@ pub enum JobError {
         job: LockName,
         /// The job's key, if it has one.
         key: Option<String>,
+        /// The period of the run, if the job has periods.
+        period: Option<Range<SystemTime>>,
         /// The text of the error with which the run has failed.
         cause: String,
     },
@@ -227,7 +235,7 @@ pub enum JobError {
     /// nothing, because a run is in progress.
     #[error(
         "job `{job}` was not changed: {} is running in {session}; try again when that run has ended{}",
-        subject(.key),
+        subject(.key, &None),
         .origin.warning(),
         job = .job.escaped()
     )]
@@ -241,6 +249,54 @@ pub enum JobError {
         session: Box<SessionInfo>,
         #[doc(hidden)]
         origin: Origin,
+    },
+
+    /// A repair has changed nothing, because it needs the job's periods, and neither the job's options nor the ledger
+    /// have any. For example, the job has never run, or has run only for keys.
+    #[error(
+        "job `{job}` was not changed: the ledger has no period of it; check the job's name and the database, then give \
+         the job its schedule or key, such as `once_per`",
+        job = .job.escaped()
+    )]
+    #[non_exhaustive]
+    NoSchedule {
+        /// The job.
+        job: LockName,
+    },
+
+    /// A repair has changed nothing, because the period that you [named](super::SingletonJob::for_period) is over. The
+    /// job won't run for that period again. To make up for it, run a [backfill](crate::docs::jobs#backfills).
+    #[error(
+        "job `{job}` was not changed: period {} is over, and won't run again; if its work is missing, run a backfill; \
+         see docs/jobs.md#backfills in diesel-named-lock",
+        format_time(*.start),
+        job = .job.escaped()
+    )]
+    #[non_exhaustive]
+    PeriodOver {
+        /// The job.
+        job: LockName,
+        /// The start of the period, as given.
+        start: SystemTime,
+    },
+
+    /// A repair has changed nothing, because the time that you gave to [`for_period`](super::SingletonJob::for_period)
+    /// lies in the future, or is not the start of a period.
+    #[error(
+        "job `{job}` was not changed: none of its periods has begun at {}; name a period by its start, which is {} for \
+         the current one",
+        format_time(*.start),
+        format_time(*.current),
+        job = .job.escaped()
+    )]
+    #[non_exhaustive]
+    UnknownPeriod {
+        /// The job.
+        job: LockName,
+        /// The time as given.
+        start: SystemTime,
+        /// The start of the current period, by the server's clock.
+        current: SystemTime,
     },
 
     /// A period, an offset or a limit of retries is invalid, or two options conflict. No I/O took place.
@@ -272,10 +328,16 @@ pub enum JobError {
     /// this key. For example, the holder is running another key, a period, or the same job in another database. The
     /// closure has not run.
     #[error(
-        "job `{job}` has not run for key {:?}: its lock is busy with other work{}; call it again, wait longer for the \
-         lock, or use a lock per key and per database on all machines",
+        "job `{job}` has not run for key {:?}: its lock is busy with {}",
         excerpt(.key),
-        held_by(.holder),
+        if *is_scheduled_run {
+            format!("its scheduled run{}; call it again when that run has ended, or wait longer for the lock", held_by(.holder))
+        } else {
+            format!(
+                "other work{}; call it again, wait longer for the lock, or use a lock per key and per database on all machines",
+                held_by(.holder)
+            )
+        },
         job = .job.escaped()
     )]
     #[non_exhaustive]
@@ -286,6 +348,9 @@ pub enum JobError {
         key: String,
         /// The session that holds the lock, or `None` if the lock had just been released.
         holder: Option<Box<SessionInfo>>,
+        /// Whether the holder is running the job for a period or an interval. No key can start during such a run, even
+        /// with [`lock_per_key`](super::SingletonJob::lock_per_key).
+        is_scheduled_run: bool,
         #[doc(hidden)]
         origin: Origin,
     },
@@ -336,11 +401,11 @@ pub enum JobError {
     #[error(
         "job `{job}` has not run: {}{}; {}",
         .next.map_or_else(String::new, |next| format!("not due before {}, by the server's clock: ", format_time(next))),
-        given_up(.key, *.attempts, *.committed_early),
+        given_up(.key, .period, *.attempts, *.committed_early),
         if *.committed_early {
-            check_the_data(.key.is_some())
+            check_the_data_and_code(.key.is_some(), .period)
         } else {
-            "fix the cause, then make it due or allow more attempts".to_owned()
+            format!("fix the cause, then allow more attempts, or call `make_due`{}", for_this_run(.key.is_some(), .period))
         },
         job = .job.escaped()
     )]
@@ -350,6 +415,8 @@ pub enum JobError {
         job: LockName,
         /// The job's key, if it has one.
         key: Option<String>,
+        /// The period that is given up, if the job has periods.
+        period: Option<Range<SystemTime>>,
         /// The number of runs that failed or were abandoned.
         attempts: u64,
         /// When the job is due again for its next period or interval, by the server's clock. `None` for a key.
@@ -404,17 +471,6 @@ impl JobError {
             _ => None,
         }
     }
-}
-
-pub(super) fn given_up(key: &Option<String>, attempts: u64, committed_early: bool) -> String {
-    match committed_early {
-        true => format!("{} was given up, because it may have committed a part of its work", subject(key)),
-        false => format!("{} was given up after attempt {attempts}", subject(key)),
-    }
-}
-
-fn subject(key: &Option<String>) -> String {
-    key.as_ref().map_or_else(|| "it".to_owned(), |key| format!("key {:?}", excerpt(key)))
 }
 
 /// Lets you use `?` on Diesel's errors in the closure. If Diesel's error wraps an error of this crate, the original

@@ -9,7 +9,9 @@ use super::{
     due::Policy,
     error::JobError,
     ledger,
-    period::{MAX_TOLERANCE, Periods},
+    named_period::NamedPeriod,
+    outcome::MarkedDone,
+    period::Periods,
     row::Row,
     singleton::SingletonJob,
     snapshot::Snapshot,
@@ -33,44 +35,101 @@ impl SingletonJob {
         Ok(NamedLock::all_of([self.name(), &per_database.job_lock()])?.timeout(timeout))
     }
 
-    pub(super) async fn record_done<D: Driver<C>, C>(&self, conn: &mut C) -> Result<(), JobError> {
-        // A run may have started while we waited. Under its own key lock, it is still in progress.
-        self.refuse_if_running::<D, C>(conn).await?;
-        let snapshot = self.committed_snapshot::<D, C>(conn).await?;
+    /// Records the success, unless the work is already done. The session must hold `locks`.
+    pub(super) async fn record_done<D: Driver<C>, C>(
+        &self,
+        conn: &mut C,
+        locks: &NamedLock,
+    ) -> Result<MarkedDone, JobError> {
+        let mut snapshot = self.committed_snapshot::<D, C>(conn).await?;
+        // A run may have started while we waited. Under its own key lock, it is still in progress. Don't look up the
+        // holder of one of our own locks, because we would find ourselves, and may have the id of the abandoned run.
+        let unfinished = self.relevant_row(&snapshot).filter(|row| !row.has_ended());
+        if unfinished.is_some_and(|row| !locks.names().contains(&snapshot.lock_of(row, self.name()))) {
+            self.refuse_if_running::<D, C>(conn).await?;
+            // The run may have ended since the first read, so read its result.
+            snapshot = self.committed_snapshot::<D, C>(conn).await?;
+        }
         self.check_format(&snapshot)?;
+        self.check_schedule::<D, C>(conn, &snapshot).await?;
         let now = self.clock::<D, C>(conn, &snapshot).await?;
-        let Some((job, at)) = self.work_to_mark(&snapshot, now) else { return Ok(()) };
-        // For a key, change the job row only if it shows the run that is being settled.
-        let shows_key =
-            snapshot.job.as_ref().zip(snapshot.key.as_ref()).is_some_and(|(job, key)| job.started == key.started);
-        let rows = Rows { with_job_row: self.key.is_none() || shows_key, ..job.rows() };
-        let start = Start { at: Some(at), host: ledger::host(), values: job.start_values(&snapshot, false) };
-        let written = ledger::write::<D, C>(conn, &sql::succeeded_run(rows, &start), snapshot.autocommits()).await;
-        written.map(drop).map_err(|failed| self.write_error(failed))
+        let (job, marked) = self.work_to_mark(&snapshot, now)?;
+        if marked.changed {
+            // For a key, change the job row only if it shows the run that is being settled.
+            let shows_key =
+                snapshot.job.as_ref().zip(snapshot.key.as_ref()).is_some_and(|(job, key)| job.started == key.started);
+            let rows = Rows { with_job_row: self.key.is_none() || shows_key, ..job.rows() };
+            let values = job.start_values(&snapshot, false);
+            let run = sql::succeeded_run(rows, &Start { at: Some(marked.started), host: ledger::host(), values });
+            ledger::write::<D, C>(conn, &run, snapshot.autocommits())
+                .await
+                .map_err(|failed| self.write_error(failed))?;
+        }
+        Ok(marked)
     }
 
-    /// Returns the job with the schedule to record, and the start time of the run to record. Returns `None` if the work
-    /// is already done.
-    fn work_to_mark(&self, snapshot: &Snapshot, now: SystemTime) -> Option<(Self, SystemTime)> {
+    /// Refuses a job without options, unless its last run shows that it has periods or an interval. If the success of a
+    /// period were recorded without its schedule, the next run for a key would overwrite it.
+    async fn check_schedule<D: Driver<C>, C>(&self, conn: &mut C, snapshot: &Snapshot) -> Result<(), JobError> {
+        let is_known = match snapshot.last_period().map(|row| (row, row.flags())) {
+            _ if self.has_ledger() => true,
+            Some((row, _)) if row.periods().is_some() => true,
+            Some((_, Some(flags))) => !flags.is_for_key && !flags.is_for_period,
+            // The waiver has replaced the run's flags.
+            Some((row, None)) if row.is_waived() => {
+                let ledger_error = |failed| self.ledger_error(failed);
+                let has_no_key = ledger::has_no_key::<D, C>(conn, row).await.map_err(ledger_error)?;
+                ledger::end_read::<D, C>(conn, snapshot.autocommits()).await.map_err(ledger_error)?;
+                has_no_key
+            }
+            _ => false,
+        };
+        is_known.ok_or_else(|| self.no_schedule())
+    }
+
+    /// Decides which work the caller means. Returns the job with the schedule to record, and the result of the call.
+    fn work_to_mark(&self, snapshot: &Snapshot, now: SystemTime) -> Result<(Self, MarkedDone), JobError> {
         let may_have_periods = self.key.is_none() && self.policy.interval.is_none();
         let last = if may_have_periods { snapshot.last_period() } else { self.relevant_row(snapshot) };
-        let own = self.policy.periods().filter(|_| may_have_periods);
         let recorded = last.and_then(Row::periods).filter(|_| may_have_periods);
-        if let Some(unsettled) = last.filter(|row| row.succeeded_at().is_none()) {
-            return Some((self.with_periods(recorded.or(own)), unsettled.started.0));
-        }
-        // A run that starts just before the end of a period counts for the next one, so choose an earlier time.
-        let periods = own.or(recorded);
-        let at = if may_have_periods { now - periods.map_or(MAX_TOLERANCE, Periods::tolerance) } else { now };
+        let periods = self.policy.periods().or(recorded).filter(|_| may_have_periods);
+        // `run` is the stored run that the caller means, if any. Otherwise a new run is recorded, which starts `at`.
+        let (run, at) = match self.named_period.map(|start| self.find_period(start, last, now)).transpose()? {
+            Some(NamedPeriod::Recorded { row, .. }) => (Some(row), now),
+            Some(NamedPeriod::Due) => (None, now),
+            None => {
+                // A run that starts just before the end of a period counts for the next one, so choose an earlier time.
+                let ending = periods.filter(|periods| now < periods.at(now).start);
+                let at = now - ending.map_or(Duration::ZERO, Periods::tolerance);
+                (last.filter(|row| self.is_meant(row, periods, at)), at)
+            }
+        };
+        let started = run.map_or(at, |row| row.started.0);
+        let schedule = run.and(recorded).or(periods);
+        let marked = MarkedDone {
+            changed: run.is_none_or(|row| row.succeeded_at().is_none() || row.is_waived()),
+            key: self.key.clone(),
+            period: schedule.map(|schedule| schedule.at(started)),
+            started,
+            still_due: periods
+                .filter(|periods| periods.of_run(started, schedule).end <= periods.at(now).start)
+                .map(|periods| periods.at(now)),
+        };
+        Ok((self.with_periods(schedule), marked))
+    }
+
+    /// Returns whether a caller who names no period means the last run, which is in `row`, and not the work that is due
+    /// at the time `at`.
+    fn is_meant(&self, row: &Row, periods: Option<Periods>, at: SystemTime) -> bool {
+        let Some(succeeded_at) = row.succeeded_at() else { return true };
         // A success that has ended in the current period is the one that the caller means, even if its run began in an
         // earlier period. So a repeated call does not use up another period.
-        let is_current = |succeeded_at: SystemTime| match (&self.key, periods, self.policy.interval) {
-            (None, Some(periods), _) => succeeded_at >= periods.at(at).start,
-            (None, None, Some(interval)) => succeeded_at + interval > now,
-            _ => true,
-        };
-        let is_done = last.filter(|row| row.past_run().is_some()).and_then(Row::succeeded_at).is_some_and(is_current);
-        (!is_done).then(|| (self.with_periods(periods), at))
+        !row.is_waived()
+            && match (&self.key, periods, self.policy.interval) {
+                (None, Some(periods), _) => succeeded_at >= periods.at(at).start,
+                (None, None, Some(interval)) => succeeded_at + interval > at,
+                _ => true,
+            }
     }
 
     fn with_periods(&self, periods: Option<Periods>) -> Self {

@@ -38,7 +38,8 @@
 // `sql` builds the statements, and `ledger` executes, retries and commits them. `row` interprets one row, with the help
 // of `flags` and `server_time`, and `snapshot` combines the rows of one job. `due` and `period` compute when a job is
 // due, without any I/O. `status`, `monitor`, `maintenance` and `mark_done` implement the operations that don't run the
-// job. `singleton`, `outcome` and `error` define the public types.
+// job, and `named_period` finds the period that a repair is for. `singleton`, `outcome` and `error` define the public
+// types, and `report` words the advice for a repair.
 
 #[cfg(feature = "blocking")]
 mod blocking;
@@ -53,13 +54,13 @@ mod ledger;
 mod maintenance;
 mod mark_done;
 pub(crate) mod monitor;
+mod named_period;
 #[cfg(feature = "async")]
 pub(crate) mod nonblocking;
 mod outcome;
 mod period;
 mod protocol;
 mod redaction;
-#[allow(dead_code)]
 mod report;
 mod row;
 mod server_time;
@@ -72,6 +73,6 @@ mod status;
 pub use self::{
     error::{JobError, LedgerError},
     monitor::*,
-    outcome::{JobOutcome, JobRun, JobState, JobStatus, LedgerEntry},
+    outcome::{JobOutcome, JobRun, JobState, JobStatus, LedgerEntry, MarkedDone},
     singleton::SingletonJob,
 };

@@ -95,6 +95,10 @@ pub struct JobStatus {
     /// a job has periods, the runs of its keys no longer add to the job's count, unless those runs use
     /// [`at_most_every`](crate::job::SingletonJob::at_most_every).
     pub runs: u64,
+    /// The [period](crate::job::SingletonJob::once_per) of the last run, if that run was for a period and the ledger
+    /// has recorded which. To repair that run, pass `period.start` to
+    /// [`for_period`](crate::job::SingletonJob::for_period).
+    pub period: Option<Range<SystemTime>>,
     /// When the last run started.
     pub started: SystemTime,
     /// The state of the last run.
@@ -125,6 +129,39 @@ pub struct JobStatus {
     /// work](crate::docs::jobs#a-partly-committed-run). Check the data, and then call
     /// [`make_due`](crate::job::SingletonJob::make_due) or [`mark_done`](crate::job::SingletonJob::mark_done).
     pub committed_early: bool,
+    /// Whether this is a key that was made due after a failure, and has not succeeded since.
+    pub(super) has_waived_failure: bool,
+}
+
+/// The result of [`SingletonJob::mark_done`](crate::job::SingletonJob::mark_done): the work that now counts as done.
+///
+/// The `Display` text is a phrase without the job's name, such as `marked as done for period 2027-01-15T02:00:00Z`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MarkedDone {
+    /// Whether the call has recorded a success. If not, the work was already done, and the call has changed nothing.
+    pub changed: bool,
+    /// The key that is done, if the job has one.
+    pub key: Option<String>,
+    /// The period that is done, if the job has periods.
+    pub period: Option<Range<SystemTime>>,
+    /// The start of the successful run, from which an [interval](crate::job::SingletonJob::at_most_every) counts.
+    pub started: SystemTime,
+    /// The current period, if it is later than `period`. The job's next call runs it.
+    pub still_due: Option<Range<SystemTime>>,
+}
+
+impl fmt::Display for MarkedDone {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if self.changed { "marked as done" } else { "unchanged: it was already done" })?;
+        match &self.period {
+            Some(period) => write!(f, " for period {}", format_time(period.start))?,
+            None if self.key.is_none() => write!(f, " for the interval that began at {}", format_time(self.started))?,
+            None => {}
+        }
+        let Some(current) = &self.still_due else { return Ok(()) };
+        write!(f, "; the current period, {}, is still due", format_time(current.start))
+    }
 }
 
 /// The state of a run.

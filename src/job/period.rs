@@ -10,7 +10,7 @@ use std::{
 pub(super) const PERIOD_KEY: &str = "#named-lock:period";
 
 /// The longest time by which a call may be early and still count for the next period.
-pub(super) const MAX_TOLERANCE: Duration = Duration::from_secs(10);
+const MAX_TOLERANCE: Duration = Duration::from_secs(10);
 
 /// The schedule of a job with `once_per`. `length` and `offset` are whole milliseconds, and `offset` is less than
 /// `length`.

@@ -244,11 +244,12 @@ impl SingletonJob {
         if let Some(other) = self.shorter_schedule(snapshot) {
             return JobError::TwoSchedules { job: self.name().clone(), other }.into();
         }
-        if let Some(past) =
-            self.relevant_row(snapshot).and_then(Row::past_run).filter(|&past| self.policy.gives_up(past))
+        if let Some(row) = self.relevant_row(snapshot)
+            && let Some(past) = row.past_run().filter(|&past| self.policy.gives_up(past))
         {
             let (job, key, committed_early) = (self.name().clone(), self.key.clone(), past.committed_early);
-            let error = JobError::GivenUp { job, key, attempts: past.attempt, next, committed_early };
+            let error =
+                JobError::GivenUp { job, key, period: row.period(), attempts: past.attempt, next, committed_early };
             if self.fails_if_given_up || committed_early {
                 return error.into();
             }

@@ -4,7 +4,7 @@
 //! update those columns is called *untracked*. For example, all runs that a ledger recorded before its upgrade are
 //! untracked.
 
-use std::time::SystemTime;
+use std::{ops::Range, time::SystemTime};
 
 use diesel::{
     Queryable,
@@ -169,6 +169,16 @@ impl Row {
         Periods::decode(&text(self.tracked.key_lock.as_ref()?))
     }
 
+    /// Returns the period that the row's run was started for, which only the period row shows.
+    pub(super) fn period(&self) -> Option<Range<SystemTime>> {
+        self.periods().map(|periods| periods.at(self.started.0))
+    }
+
+    /// Returns whether `make_due` was called after the row's run started.
+    pub(super) fn is_waived(&self) -> bool {
+        self.tracked.waived_run == Some(self.runs)
+    }
+
     /// Returns corrected values for the columns `succeeded_at` and `failures`. The stored values don't include the
     /// result of an untracked run, or the given number of `abandoned` runs. `None` means that the column needs no
     /// correction.
@@ -199,7 +209,7 @@ impl Row {
         let took = self.ended.and_then(|ended| ended.0.duration_since(self.started.0).ok()).unwrap_or_default();
         let (started, counts_from, committed_early) = (self.started.0, self.counts_from.0, self.has_committed_early());
         let past = PastRun { started, counts_from, took, end, committed_early, attempt, periods: self.periods() };
-        (self.tracked.waived_run != Some(self.runs)).then_some(past)
+        (!self.is_waived()).then_some(past)
     }
 
     /// Converts the row to a [`JobStatus`]. `holds_lock` is whether the run's session still holds its lock, which
@@ -217,15 +227,21 @@ impl Row {
             JobState::Abandoned => flags.is_last_if_abandoned,
             JobState::Running | JobState::Succeeded { .. } => false,
         });
+        let failures = failures.or(self.tracked.failures).unwrap_or(0);
+        // `make_due` starts the count of attempts again, but not the count of failures.
+        let failed_attempts =
+            self.past_run().map_or(0, |past| past.attempt.saturating_sub((state == JobState::Running).into()));
         JobStatus {
             runs: self.runs,
+            period: self.period(),
             started: self.started.0,
             state,
             host: text(&self.host),
             process_id: self.process_id,
             connection_id: self.connection_id.into(),
             last_success: succeeded.or(self.tracked.succeeded.map(|time| time.0)),
-            failures: failures.or(self.tracked.failures).unwrap_or(0),
+            failures,
+            has_waived_failure: self.is_for_key() && failures > failed_attempts,
             given_up,
             committed_early: given_up && self.has_committed_early(),
         }

@@ -1,6 +1,6 @@
 //! The type [`SingletonJob`], its options, and the names of its locks.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use super::{
     due::Policy,
@@ -121,6 +121,8 @@ pub struct SingletonJob {
     pub(super) policy: Policy,
     pub(super) is_per_database: bool,
     pub(super) fails_if_given_up: bool,
+    /// The start of the period that `for_period` has named.
+    pub(super) named_period: Option<SystemTime>,
     #[cfg(feature = "cli")]
     pub(super) second_lock: Option<NamedLock>,
     /// Whether a busy lock ends the call at once, with a timeout. Only the program `named-lock` sets this.
@@ -174,6 +176,7 @@ impl SingletonJob {
             policy: Policy::default(),
             is_per_database: false,
             fails_if_given_up: false,
+            named_period: None,
             #[cfg(feature = "cli")]
             second_lock: None,
             fails_if_busy: false,
@@ -268,9 +271,9 @@ impl SingletonJob {
     ///
     /// While a run records its start, it also briefly holds the job's lock, which is common to all keys. This prevents
     /// two runs for the same key when only some machines use `lock_per_key`. A machine without the option holds the
-    /// job's lock for its whole run. A call waits for the job's lock for 10 seconds, or for the timeout of
-    /// [`wait_for_lock`](Self::wait_for_lock) if that is longer. If the wait times out and the key still has to be run,
-    /// the call returns [`JobError::OtherKeyRunning`].
+    /// job's lock for its whole run, and so does the run of a period. A call waits for the job's lock for 10 seconds,
+    /// or for the timeout of [`wait_for_lock`](Self::wait_for_lock) if that is longer. If the wait times out and
+    /// the key still has to be run, the call returns [`JobError::OtherKeyRunning`].
     ///
     /// If a host vanishes while it records the start of a run, no run for another key can start until that host's
     /// [`idle_limit`](Self::idle_limit) has expired.
@@ -403,6 +406,30 @@ impl SingletonJob {
     /// This option can't be combined with `retry_backoff` or `max_attempts`.
     pub fn no_retry_after_failure(mut self) -> Self {
         self.policy.no_retry_after_failure = true;
+        self
+    }
+
+    /// Names the period that [`make_due`](Self::make_due) and [`mark_done`](Self::mark_done) apply to, by the time at
+    /// which it begins. Errors, alarms and [`JobStatus::period`](super::JobStatus::period) show that time. Parts of a
+    /// second are ignored.
+    ///
+    /// Without this option, those methods choose a period by the time of the call, so a repair that comes a day late
+    /// may hit the next day's run. With it, such a repair fails with [`JobError::PeriodOver`].
+    ///
+    /// ```no_run
+    /// # use diesel::MysqlConnection;
+    /// # use diesel_named_lock::job::SingletonJob;
+    /// # fn repair(conn: &mut MysqlConnection) -> anyhow::Result<()> {
+    /// let start: jiff::Timestamp = "2027-01-15T02:00:00Z".parse()?;
+    /// SingletonJob::new("shop:interest")?.for_period(start).make_due(conn)?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// A job with this option can't run. To make up for a past period, run a [backfill](crate::docs::jobs#backfills).
+    /// The option can't be combined with `once_for` or `at_most_every`.
+    pub fn for_period(mut self, start: impl Into<SystemTime>) -> Self {
+        self.named_period = Some(start.into());
         self
     }
 

@@ -57,7 +57,7 @@ impl Snapshot {
 
     /// Returns whether `make_due` has been called for the key since its last run started.
     pub(super) fn is_key_waived(&self) -> bool {
-        self.key.as_ref().is_some_and(|row| row.past_run().is_none())
+        self.key.as_ref().is_some_and(Row::is_waived)
     }
 
     /// Returns whether a later run has the same connection id and the same lock as the run in `row`, which can happen

@@ -361,6 +361,11 @@ pub(super) fn make_due(rows: Rows<'_>) -> Fragment {
     sql("UPDATE named_lock_ledger SET waived_run = runs WHERE ?", [rows.filter()])
 }
 
+/// Like [`make_due`], but matches only rows whose run is not later than the job's run number `run`.
+pub(super) fn make_due_up_to(rows: Rows<'_>, run: u64) -> Fragment {
+    sql("? AND runs <= ?", [make_due(rows), number(run)])
+}
+
 /// Reads up to 500 keys whose last run is older than `before`, starting after `after_key`. For each key, the query also
 /// returns whether its last run has ended. The query does not lock the rows.
 pub(super) fn old_keys(job: &str, before: SystemTime, after_key: Option<&[u8]>) -> Fragment<(Binary, Bool)> {

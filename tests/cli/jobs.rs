@@ -71,7 +71,7 @@ fn without_the_ledger_table_the_error_says_how_to_create_it() {
 #[test]
 fn a_given_up_period_or_key_is_listed_and_is_critical_despite_a_recent_success() {
     for (once, alarm) in
-        [("--once-per=36500d", "its last run was given up"), ("--once-for=b", "key \"b\" was given up")]
+        [("--once-per=36500d", "period 1970-01-01T00:00:00Z was given up"), ("--once-for=b", "key \"b\" was given up")]
     {
         let database = database();
         init(&database, &["--jobs"]);
@@ -89,6 +89,11 @@ fn a_given_up_period_or_key_is_listed_and_is_critical_despite_a_recent_success()
             "{checked:?}"
         );
         assert_eq!(tool("jobs", &[]).stdout.matches("failed: exit status 1 (given up)").count(), 1);
+        for (option, text) in
+            [(&[][..], " 1970-01-01T00:00:00Z "), (&["--json"], "\"period\": \"1970-01-01T00:00:00Z\"")]
+        {
+            assert_eq!(tool("jobs", option).stdout.contains(text), alarm.starts_with("period"));
+        }
         assert_eq!(tool("jobs", &["--json"]).stdout.matches("\"given_up\": true").count(), 1);
 
         assert_eq!(tool("run", &[once, "true"]).status, 0);

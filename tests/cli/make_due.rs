@@ -1,5 +1,11 @@
 //! Tests `named-lock make-due`, which lets a job or a key run again.
 
+use std::time::Duration;
+
+use diesel::connection::SimpleConnection;
+use diesel_named_lock::job::{JobError, SingletonJob};
+use testkit::manual::*;
+
 use crate::{fixture::*, run_as_job::Job};
 
 #[test]
@@ -54,4 +60,58 @@ fn without_a_key_the_message_says_that_the_keys_of_the_job_stay_as_they_are() {
     job.assert_run("--once-for a true", 0, "");
     assert!(job.output_of("make-due", "").contains("add --once-for KEY"));
     job.assert_run("--once-for a true", 75, "");
+}
+
+const DECADE: &str = "--once-per 3650d --max-attempts 1";
+
+/// Lets an application's run of the current period fail after a commit.
+fn fail_after_commit(job: &Job) {
+    let singleton = SingletonJob::new(&job.0.name).unwrap().once_per(Duration::from_hours(3650 * 24));
+    let failed = singleton.run_transaction(&mut job.0.connect(), |conn| -> Result<(), JobError> {
+        Ok(conn.batch_execute("COMMIT").and(conn.batch_execute("DO missing()"))?)
+    });
+    std::assert_matches!(failed, Err(JobError::CommittedEarly { .. }));
+}
+
+#[test]
+fn the_advice_for_a_given_up_period_repeats_that_period() {
+    for is_partly_committed in [false, true] {
+        let job = Job::new();
+        match is_partly_committed {
+            true => fail_after_commit(&job),
+            false => drop(job.assert_run(&format!("{DECADE} false"), 1, "")),
+        }
+        let (error, period) = (job.assert_run(&format!("{DECADE} true"), 75, ""), job.period());
+        assert_short(&error);
+        assert!(job.follow_advice(&error, "make-due").stdout.ends_with(&format!("is due again for period {period}\n")));
+        job.assert_run(&format!("{DECADE} printenv NAMED_LOCK_PERIOD"), 0, &period);
+    }
+}
+
+#[test]
+fn advice_that_is_followed_one_period_late_is_refused_and_points_to_a_backfill() {
+    let job = Job::new();
+    fail_after_commit(&job);
+    job.let_hours_pass(3650 * 24);
+    let alarm = job.start("jobs", "--success-within 1h").finish().stdout;
+    assert_failure(&job.follow_advice(&alarm, "make-due"), 1, "is over");
+    job.assert_run(&format!("{DECADE} echo ran"), 0, "ran");
+    for subcommand in ["make-due", "mark-done"] {
+        let refused = job.follow_advice(&alarm, subcommand);
+        assert_failure(&refused, 1, "run a backfill");
+        assert_guide_says(&refused.stderr, &["backfill", "--once-for", "NAMED_LOCK_PERIOD"]);
+    }
+    job.assert_run(&format!("{DECADE} echo ran"), 75, "");
+}
+
+#[test]
+fn a_time_at_which_no_period_has_begun_is_refused() {
+    let job = Job::new();
+    job.assert_run("--once-per 36500d true", 0, "");
+    for subcommand in ["make-due", "mark-done"] {
+        let call = |start: &str| job.start(subcommand, &format!("--period {start}")).finish();
+        assert_failure(&call("2027-01-01T00:00:00Z"), 1, "1970-01-01T00:00:00Z for the current one");
+        assert_eq!([call("2027-01-01").status, call("1970-01-01T00:00:00Z --once-for a").status], [64; 2]);
+    }
+    job.assert_run("--once-per 36500d true", 75, "");
 }

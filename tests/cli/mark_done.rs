@@ -1,7 +1,9 @@
 //! Tests `named-lock mark-done`, which records a success without running anything.
 
+use std::time::Duration;
+
 use diesel::connection::SimpleConnection;
-use diesel_named_lock::job::{JobError, SingletonJob};
+use diesel_named_lock::job::{JobError, JobOutcome, SingletonJob};
 
 use crate::{fixture::*, run_as_job::Job};
 
@@ -21,19 +23,61 @@ fn a_period_or_key_that_is_given_up_counts_as_done_and_its_alarm_ends() {
 #[test]
 fn after_a_failure_in_an_earlier_period_the_current_period_stays_due() {
     let job = Job::new();
-    job.assert_run("--once-per 1d false", 1, "");
-    job.let_hours_pass(24);
-    assert!(job.output_of("mark-done", "").contains("for the period of its last run"));
-    job.assert_run("--once-per 1d echo ran", 0, "ran");
+    job.assert_run("--once-per 3650d false", 1, "");
+    let current = job.period();
+    job.let_hours_pass(3650 * 24);
+    let failed = job.period();
+    for result in ["marked as done", "unchanged: it was already done"] {
+        let expected = format!("is {result} for period {failed}; the current period, {current}, is still due\n");
+        let output = job.output_of("mark-done", "");
+        assert!(output.ends_with(&expected), "{output}");
+    }
+    job.assert_run("--once-per 3650d echo ran", 0, "ran");
 }
 
 #[test]
 fn after_a_success_in_an_earlier_period_the_current_period_is_marked() {
     let job = Job::new();
     job.assert_run("--once-per 3650d true", 0, "");
+    let current = job.period();
     job.let_hours_pass(3650 * 24);
-    assert!(job.output_of("mark-done", "").contains("for the current period"));
+    assert!(job.output_of("mark-done", "").ends_with(&format!("is marked as done for period {current}\n")));
     job.assert_run("--once-per 3650d echo ran", 75, "");
+}
+
+#[test]
+fn after_a_success_that_has_ended_in_the_current_period_that_period_is_marked_only_if_it_is_named() {
+    let job = Job::new();
+    job.assert_run("--once-per 3650d true", 0, "");
+    let current = job.period();
+    job.0.connect().batch_execute("UPDATE named_lock_ledger SET started_at = started_at - INTERVAL 3650 DAY").unwrap();
+    let output = job.output_of("mark-done", "");
+    assert!(output.contains("is unchanged") && output.contains(&format!("{current}, is still due")), "{output}");
+    assert!(job.output_of("mark-done", &format!("--period {current}")).contains("is marked as done"));
+    job.assert_run("--once-per 3650d echo ran", 75, "");
+}
+
+#[test]
+fn after_a_success_of_an_applications_interval_nothing_changes() {
+    let job = Job::new();
+    let hourly = SingletonJob::new(&job.0.name).unwrap().at_most_every(Duration::from_hours(1));
+    let run = || hourly.run(&mut job.0.connect(), |_| Ok::<_, JobError>(())).unwrap();
+    assert_eq!(run(), JobOutcome::Ran(()));
+    job.let_hours_pass(2);
+    assert!(job.output_of("mark-done", "").contains("is unchanged: it was already done for the interval that began"));
+    assert_eq!(run(), JobOutcome::Ran(()));
+}
+
+#[test]
+fn a_job_that_has_never_run_needs_its_schedule_and_then_stays_done_after_a_backfill() {
+    let job = Job::new();
+    let refused = job.start("mark-done", "").finish();
+    assert_failure(&refused, 1, "check its name with `jobs`");
+    assert_failure(&refused, 1, "--once-per and --offset");
+    let output = job.output_of("mark-done", "--once-per 36500d --offset 2h");
+    assert!(output.contains("for period 1970-01-01T02:00:00Z") && output.contains("check the spelling"), "{output}");
+    job.assert_run("--once-for backfill true", 0, "");
+    job.assert_run("--once-per 36500d --offset 2h echo ran", 75, "");
 }
 
 #[test]
@@ -57,6 +101,8 @@ fn a_key_that_has_never_run_is_marked_with_a_reminder_to_check_its_spelling() {
 fn without_a_key_the_message_says_that_the_keys_of_the_job_stay_as_they_are() {
     let job = Job::new();
     job.assert_run("--once-for a false", 1, "");
+    assert_failure(&job.start("mark-done", "").finish(), 1, "add --once-for KEY");
+    job.assert_run("--once-per 1d false", 1, "");
     assert!(job.output_of("mark-done", "").contains("add --once-for KEY"));
     job.assert_run("--once-for a echo ran", 0, "ran");
 }
@@ -71,7 +117,10 @@ fn an_applications_partly_committed_run_is_shown_and_is_not_repeated_until_it_is
     std::assert_matches!(failed, Err(JobError::CommittedEarly { .. }));
     assert!(job.start("jobs", "").finish().stdout.contains("(given up, partly committed)"));
     assert!(job.start("jobs", "--json").finish().stdout.contains("\"committed_early\": true"));
-    assert_one_message(&job.assert_run("-E0 --once-for a echo ran", 75, ""), "`make-due` or `mark-done`");
+    assert_one_message(
+        &job.assert_run("-E0 --once-for a echo ran", 75, ""),
+        "`make-due --once-for=a` or `mark-done --once-for=a`",
+    );
     job.output_of("mark-done", "--once-for a");
     job.assert_run("--once-for a --done-exit-code 9 echo ran", 9, "");
 }

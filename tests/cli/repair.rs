@@ -60,7 +60,7 @@ fn the_advised_limit_for_a_job_on_weekdays_raises_no_alarm_until_monday() {
 
 #[test]
 fn the_advice_for_a_success_that_was_not_recorded_keeps_the_job_from_running_again() {
-    for (once, key) in [("--once-for v1", "--once-for v1"), ("--once-per 36500d", "")] {
+    for once in ["--once-for v1", r#"--once-for="-it's \$HOME""#, "--once-per 36500d"] {
         let (job, options) = (Job::new(), format!("{once} --retry-backoff 1h --max-attempts 2"));
         let (mut running, mut conn) = (job.start_running(&options), job.0.connect());
         conn.batch_execute("RENAME TABLE named_lock_ledger TO moved").unwrap();
@@ -68,11 +68,10 @@ fn the_advice_for_a_success_that_was_not_recorded_keeps_the_job_from_running_aga
         assert_eq!(ended.status, 76);
         assert_one_message(&ended.stderr, "the job may run again");
         assert_short(&ended.stderr);
-        assert_one_message(&ended.stderr, "unless `jobs` shows the success, record it with `mark-done`");
         conn.batch_execute("RENAME TABLE moved TO named_lock_ledger").unwrap();
         let is_recorded = || job.start("jobs", "").finish().stdout.contains("succeeded");
         assert!(!is_recorded());
-        assert_eq!(job.start("mark-done", key).status(), 0);
+        assert_eq!(job.follow_advice(&ended.stderr, "mark-done").status, 0);
         assert!(is_recorded());
         job.assert_run(&format!("{options} --done-exit-code 9 echo ran"), 9, "");
     }
@@ -172,6 +171,7 @@ fn the_alarm_for_a_date_that_was_given_up_ends_after_make_due_and_a_run_for_that
     job.assert_run(&line("2027-01-02", "true"), 0, "");
     assert_eq!(monitoring(), 2);
     assert_eq!(job.start("make-due", "--once-for 2027-01-01").status(), 0);
+    assert_eq!(monitoring(), 2);
     job.assert_run(&line("2027-01-01", "printenv NAMED_LOCK_KEY"), 0, "2027-01-01");
     assert_eq!(monitoring(), 0);
 }

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use testkit::{
     common::{holder, is_mysql, kill},
     database::{Database, database},
-    program::Program,
+    program::{Finished, Program},
 };
 
 use crate::fixture::*;
@@ -53,6 +53,18 @@ impl Job {
     fn last_run(&self, keys: &[&str]) -> Value {
         let listed: Value = serde_json::from_str(&self.start("jobs", "--json").finish().stdout).unwrap();
         keys.iter().map(|key| listed["jobs"][0][key].clone()).collect()
+    }
+
+    /// Returns the period of the last run, as `jobs` shows it.
+    pub fn period(&self) -> String {
+        self.last_run(&["period"])[0].as_str().expect("a period").to_owned()
+    }
+
+    /// Executes the command in `message` that begins with `subcommand`.
+    #[track_caller]
+    pub fn follow_advice(&self, message: &str, subcommand: &str) -> Finished {
+        let options = message.split('`').find_map(|code| code.strip_prefix(subcommand)).expect(message);
+        self.start(subcommand, options).finish()
     }
 
     pub fn let_hours_pass(&self, hours: u32) {
@@ -147,7 +159,7 @@ fn a_success_after_the_lock_was_lost_announces_the_retry() {
     lost.close_input();
     assert_eq!(lost.status(), 76);
     let stderr = lost.finish().stderr;
-    assert!(stderr.contains("the job may run again") && stderr.contains("`mark-done`"), "{stderr}");
+    assert!(stderr.contains("the job may run again") && stderr.contains("`mark-done"), "{stderr}");
     job.assert_run("--once-per 1d echo again", 0, "again");
 }
 

@@ -79,6 +79,45 @@ fn a_running_key_is_busy_while_the_finished_period_stays_not_due() {
     });
 }
 
+/// Starts the backfill `key` during a run of `periodic`, and then follows the advice of its error.
+fn assert_backfill_waits_for_the_period(periodic: &SingletonJob, key: &SingletonJob) {
+    let database = database_with_ledger();
+    let mut conn = database.connect();
+    during_run(periodic, &database, || {
+        let error = run(key, &mut conn).unwrap_err();
+        assert_matches!(error, JobError::OtherKeyRunning { .. });
+        let message = error.to_string();
+        assert!(message.contains("again when that run has ended") && !message.contains("lock per key"), "{message}");
+    });
+    assert_runs(key, &mut conn);
+}
+
+#[test]
+fn a_backfill_during_the_run_of_a_period_is_advised_to_wait_for_that_run() {
+    let [_, daily, key] = jobs();
+    assert_backfill_waits_for_the_period(&daily, &key);
+}
+
+mod slow {
+    #[test]
+    fn a_backfill_with_its_own_lock_is_also_advised_to_wait_for_the_run_of_a_period() {
+        let [_, daily, key] = super::jobs();
+        super::assert_backfill_waits_for_the_period(&daily, &key.lock_per_key());
+    }
+}
+
+#[test]
+fn a_period_that_was_made_due_stays_due_after_a_key_with_an_interval_has_run() {
+    let (database, [job, daily, key]) = (database_with_ledger(), jobs());
+    let mut conn = database.connect();
+    set_clock(&mut conn, HOUR);
+    assert_runs(&daily, &mut conn);
+    job.make_due(&mut conn).unwrap();
+    set_clock(&mut conn, 2 * HOUR);
+    assert_runs(&key.at_most_every(MINUTE), &mut conn);
+    assert_runs(&daily, &mut conn);
+}
+
 #[test]
 fn making_a_key_due_or_removing_it_does_not_affect_the_period() {
     let (database, [job, daily, key]) = (database_with_ledger(), jobs());

@@ -58,7 +58,7 @@ fn a_given_up_period_is_reported_without_extra_round_trips_until_the_next_one_ru
     call(&mut conn);
     assert_eq!(count_round_trips(&mut conn, call), 3);
     set_clock(&mut conn, DAY);
-    assert_eq!(alarms(&mut conn, &job, DAY), ["its last run was given up"]);
+    assert_eq!(alarms(&mut conn, &job, DAY), ["period 2030-03-18T00:00:00Z was given up"]);
     assert_runs(&job, &mut conn);
     assert!(alarms(&mut conn, &job, DAY).is_empty());
     set_clock(&mut conn, 3 * DAY);

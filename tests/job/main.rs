@@ -14,6 +14,7 @@ mod ends;
 mod given_up;
 mod interrupted;
 mod keys;
+mod late_repairs;
 mod long_runs;
 mod lost;
 mod machine;

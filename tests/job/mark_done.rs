@@ -65,13 +65,10 @@ fn a_key_that_has_never_run_is_done_and_the_job_and_its_other_keys_are_still_due
 fn a_job_that_has_never_run_waits_for_its_next_period_even_if_that_is_about_to_begin() {
     let database = database_with_ledger();
     for now in [2 * HOUR, 14 * HOUR, DAY + 2 * HOUR - SECOND] {
-        for has_options in [false, true] {
-            let job = job("first").once_per(DAY).offset(2 * HOUR);
-            let now = if has_options { now } else { now.max(2 * HOUR + 10 * SECOND) };
-            if has_options { job.clone() } else { by_name(&job) }.mark_done(&mut connect_at(&database, now)).unwrap();
-            assert_eq!(run(&job, &mut connect_at(&database, 20 * HOUR)).unwrap(), not_before(time(DAY + 2 * HOUR)));
-            assert_runs(&job, &mut connect_at(&database, DAY + 2 * HOUR));
-        }
+        let job = job("first").once_per(DAY).offset(2 * HOUR);
+        job.mark_done(&mut connect_at(&database, now)).unwrap();
+        assert_eq!(run(&job, &mut connect_at(&database, 20 * HOUR)).unwrap(), not_before(time(DAY + 2 * HOUR)));
+        assert_runs(&job, &mut connect_at(&database, DAY + 2 * HOUR));
     }
 }
 
@@ -95,6 +92,50 @@ fn after_an_unrecorded_run_its_own_period_or_interval_is_done_and_a_later_one_st
 }
 
 #[test]
+fn an_unrecorded_run_can_be_settled_by_a_session_with_the_runs_id() {
+    let database = database_with_ledger();
+    let kinds = || {
+        let key = || job("key").once_for(1);
+        [job("period").once_per(DAY), job("interval").at_most_every(DAY), key(), key().lock_per_key()]
+    };
+    for is_restarted in [false, true] {
+        for job in kinds().into_iter().chain(kinds().map(SingletonJob::per_database)) {
+            let mut conn = connect_at(&database, HOUR);
+            let error = job.run(&mut conn, |conn| Ok(conn.batch_execute("SET SESSION TRANSACTION READ ONLY")?));
+            assert_matches!(error, Err(JobError::NotRecorded { .. }));
+            conn.batch_execute("SET SESSION TRANSACTION READ WRITE").unwrap();
+            if is_restarted {
+                // After a restart, the server hands out the same ids again.
+                conn = connect_at(&database, HOUR);
+                conn.batch_execute("UPDATE named_lock_ledger SET connection_id = CONNECTION_ID()").unwrap();
+            }
+            job.mark_done(&mut conn).unwrap();
+            assert_ne!(run(&job, &mut conn).unwrap(), RAN, "{job:?}");
+        }
+    }
+}
+
+#[test]
+fn a_job_without_a_recorded_schedule_is_refused_unless_the_caller_gives_one() {
+    let database = database_with_ledger();
+    let conn = &mut connect_at(&database, HOUR);
+    for has_keys in [false, true] {
+        let job = job("new");
+        if has_keys {
+            assert_runs(&job.clone().once_for("a"), conn);
+        }
+        let (before, error) = (job.status(conn).unwrap(), job.mark_done(conn).unwrap_err());
+        assert!(error.to_string().contains("`once_per`") && !error.is_transient(), "{error}");
+        assert_eq!(job.status(conn).unwrap(), before);
+
+        let daily = job.clone().once_per(DAY);
+        daily.mark_done(conn).unwrap();
+        assert_runs(&job.once_for("backfill"), conn);
+        assert_eq!(run(&daily, conn).unwrap(), not_before(time(DAY)));
+    }
+}
+
+#[test]
 fn after_a_success_in_an_earlier_period_the_current_period_is_done() {
     let (database, job) = (database_with_ledger(), job("skipped").once_per(DAY).offset(2 * HOUR));
     assert_runs(&job, &mut connect_at(&database, 3 * HOUR));
@@ -110,7 +151,7 @@ fn after_make_due_the_current_period_or_the_key_is_done() {
     {
         run_unrecorded(&job, &database, HOUR);
         let conn = &mut connect_at(&database, DAY + HOUR);
-        job.mark_done(conn).and_then(|()| job.make_due(conn)).and_then(|()| job.mark_done(conn)).unwrap();
+        job.mark_done(conn).and_then(|_| job.make_due(conn)).and_then(|()| job.mark_done(conn)).unwrap();
         assert_eq!(run(&job, conn).unwrap(), next);
     }
 }
@@ -145,6 +186,13 @@ fn it_is_refused_while_the_jobs_lock_is_held_under_either_name() {
 }
 
 #[test]
+fn it_is_refused_inside_the_jobs_own_closure() {
+    let (database, job) = (database_with_ledger(), job("itself").once_for(1));
+    let refused = job.run(&mut database.connect(), |conn| job.mark_done(conn));
+    assert_matches!(refused, Err(JobError::RunInProgress { .. }));
+}
+
+#[test]
 fn it_is_refused_inside_a_transaction() {
     let (database, job) = (database_with_ledger(), job("inside").once_for(1));
     let refused = database.connect().transaction(|conn| job.mark_done(conn));
@@ -175,4 +223,17 @@ async fn it_can_be_spawned_on_an_async_connection() {
     let spawned = diesel_named_lock::nonblocking::job::SingletonJob::from(job.clone());
     tokio::spawn(async move { spawned.mark_done(&mut conn).await }).await.unwrap().unwrap();
     assert_eq!(run(&job, &mut database.connect()).unwrap(), NEVER_AGAIN);
+}
+
+#[cfg(feature = "async")]
+#[tokio::test]
+async fn an_async_repair_applies_only_to_the_named_period() {
+    let (database, job) = (database_with_ledger(), job("async").once_per(DAY));
+    run_unrecorded(&job, &database, HOUR);
+    let mut conn = testkit::nonblocking::polling::connect_to(&database.tcp_url()).await;
+    diesel_async::SimpleAsyncConnection::batch_execute(&mut conn, &clock_at(DAY)).await.unwrap();
+    let first = diesel_named_lock::nonblocking::job::SingletonJob::from(job).for_period(time(Duration::ZERO));
+    assert_matches!(first.make_due(&mut conn).await, Err(JobError::PeriodOver { .. }));
+    let marked = first.mark_done(&mut conn).await.unwrap();
+    assert_eq!((marked.changed, marked.still_due), (true, Some(time(DAY)..time(2 * DAY))));
 }

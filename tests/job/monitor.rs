@@ -73,6 +73,27 @@ fn a_key_that_fails_after_make_due_raises_an_alarm_once_its_success_is_older_tha
 }
 
 #[test]
+fn the_alarm_of_a_given_up_key_outlasts_make_due_and_ends_with_a_success() {
+    let database = database_with_ledger();
+    let mut conn = database.connect();
+    for has_succeeded_before in [false, true] {
+        let job = job("given_up").once_for("a");
+        set_clock(&mut conn, HOUR);
+        if has_succeeded_before {
+            assert_runs(&job, &mut conn);
+            job.make_due(&mut conn).unwrap();
+        }
+        run_and_fail(&job.clone().max_attempts(1), &mut conn);
+        job.make_due(&mut conn).unwrap();
+        assert_eq!(failing_keys(&mut conn, &job, HOUR), ["a"]);
+        run_and_fail(&job, &mut conn);
+        assert_eq!(failing_keys(&mut conn, &job, HOUR), ["a"]);
+        during_run(&job, &database, || assert_eq!(failing_keys(&mut conn, &job, HOUR), ["a"]));
+        assert!(failing_keys(&mut conn, &job, HOUR).is_empty());
+    }
+}
+
+#[test]
 fn a_ledger_without_the_index_gives_the_same_alarms_and_the_changelog_adds_it() {
     let database = database_with_ledger();
     let (mut conn, job) = (database.connect(), job("no index"));

@@ -133,7 +133,7 @@ fn simulate(job: &SingletonJob, seed: u64, days: u32) {
         random: Rng::with_seed(seed),
     };
     let nightly = job.clone().once_per(DAY).retry_backoff(5 * MINUTE, HOUR).max_attempts(MAX_ATTEMPTS as u32);
-    let (mut offset, mut total, mut failures, mut is_given_up, mut key_alarms) = (2 * HOUR, 0, 0, false, Vec::new());
+    let (mut offset, mut total, mut failures, mut period_alarm, mut key_alarms) = (2 * HOUR, 0, 0, None, Vec::new());
     for day in 1..=days {
         let mut ends = Vec::new();
         for after in [Duration::ZERO, HOUR, 12 * HOUR, DAY - MINUTE] {
@@ -156,14 +156,14 @@ fn simulate(job: &SingletonJob, seed: u64, days: u32) {
                 ends.push(end);
                 total += 1;
                 failures = if end == End::Success { 0 } else { failures + 1 };
-                is_given_up = end != End::Success && ends.len() == MAX_ATTEMPTS;
+                period_alarm = (end != End::Success && ends.len() == MAX_ATTEMPTS)
+                    .then(|| format!("period {} was given up", humantime::format_rfc3339(time(start))));
             }
         }
         let recorded = job.status(&mut monitor).unwrap().map(|status| (status.runs, status.failures));
         assert_eq!(recorded.unwrap_or_default(), (total, failures), "day {day}");
         let raised = alarms(&mut monitor, job, DAY).into_iter().filter(|alarm| alarm.contains("given up"));
-        let expected =
-            is_given_up.then_some("its last run was given up").into_iter().chain(key_alarms.iter().map(String::as_str));
+        let expected = period_alarm.iter().chain(&key_alarms).cloned();
         assert_eq!(Vec::from_iter(raised), Vec::from_iter(expected), "day {day}");
     }
 }

@@ -7,7 +7,7 @@
 use rustix::process::{Signal, WaitStatus};
 
 pub const OK: u8 = 0;
-/// The subcommand found that the lock is not held, or `break` did not kill the holder.
+/// The subcommand found that the lock is not held, `break` did not kill the holder, or a repair was refused.
 pub const NEGATIVE_RESULT: u8 = 1;
 /// The command line is invalid (`EX_USAGE`).
 pub const USAGE: u8 = 64;
@@ -44,7 +44,7 @@ pub const PROGRAM_HELP: &str = "\
 Exit status (for the statuses of `run` and `doctor`, see their --help):
    0  success
    1  `holder` found no holder, `break` killed no session, `quorum` found no majority, or
-      `make-due` found no recorded run
+      `make-due` or `mark-done` did not find the job or the period
   64  the command line is wrong, or names no server
   69  the server can't be reached, or refused the login or a query
   74  the output can't be written

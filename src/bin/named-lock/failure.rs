@@ -5,7 +5,11 @@ use std::fmt::Display;
 
 use diesel_named_lock::{LockName, NamedLockError, job::JobError};
 
-use crate::{exit_status, output::print_stderr};
+use crate::{
+    exit_status,
+    jobs::{advice::Work, format_time},
+    output::print_stderr,
+};
 
 /// The risk and the advice for a job whose command has succeeded, but whose success may be missing from the ledger.
 pub const RECORD_SUCCESS: &str = "the job may run again; unless `jobs` shows the success, record it with `mark-done`";
@@ -25,6 +29,11 @@ impl Failure {
 
     pub fn unavailable(text: impl Display) -> Self {
         Self { status: exit_status::UNAVAILABLE, text: text.to_string() }
+    }
+
+    /// Reports that `make-due` or `mark-done` has found nothing that it could change.
+    pub fn unchanged(text: impl Display) -> Self {
+        Self { status: exit_status::NEGATIVE_RESULT, text: text.to_string() }
     }
 
     pub fn disconnected(name: &LockName) -> Self {
@@ -76,17 +85,21 @@ impl From<JobError> for Failure {
     fn from(error: JobError) -> Self {
         match error {
             JobError::Lock(error) => error.into(),
-            JobError::GivenUp { job, key, attempts, committed_early, .. } => {
-                let (what, when) = if key.is_some() { ("key", "") } else { ("period", " before the period ends") };
-                let reason = match committed_early {
-                    true => &format!(
-                        ", with its work perhaps partly committed; check the data, then use `make-due` or `mark-done`{when}"
-                    ),
-                    false => &format!(" after attempt {attempts} (--max-attempts)"),
-                };
-                let text = format!("job `{job}` has failed for this {what}, and is given up{reason}");
-                Self { status: exit_status::NOT_ACQUIRED, text }
+            JobError::GivenUp { job, key, period, attempts, committed_early, .. } => {
+                let work = Work::new(key, period);
+                let reason = if committed_early { work.partly_committed() } else { work.given_up(attempts) };
+                Self { status: exit_status::NOT_ACQUIRED, text: format!("job `{job}` has not run: {reason}") }
             }
+            JobError::NoSchedule { job, .. } => Self::unchanged(format!(
+                "job `{job}` was not changed: it has not run for a period in this database; check its name with `jobs`; \
+                 for a key, add --once-for KEY; for a new job, give `mark-done` the job's --once-per and --offset"
+            )),
+            JobError::PeriodOver { job, start, .. } => Self::unchanged(format!(
+                "job `{job}` was not changed: period {} is over, and won't run again; if its work is missing, run a \
+                 backfill; see docs/cli.md#running-a-job-again in diesel-named-lock",
+                format_time(start)
+            )),
+            JobError::UnknownPeriod { .. } => Self::unchanged(error),
             JobError::OtherKeyRunning { .. } | JobError::OtherWorkRunning { .. } | JobError::RunInProgress { .. } => {
                 Self { status: exit_status::NOT_ACQUIRED, text: error.to_string() }
             }
@@ -95,8 +108,9 @@ impl From<JobError> for Failure {
                 "job `{job}` has not run: the table `named_lock_ledger` needs an upgrade, which keeps all rows; as an \
                  administrator, run `named-lock init --apply`"
             )),
-            JobError::NotRecorded { job, source, .. } => Self::unavailable(format!(
-                "job `{job}` has run and succeeded, but its ledger did not confirm that: {source}; {RECORD_SUCCESS}"
+            JobError::NotRecorded { job, key, period, source, .. } => Self::unavailable(format!(
+                "job `{job}` has run and succeeded, but its ledger did not confirm that: {source}; {}",
+                Work::new(key, period).record_success()
             )),
             error => Self::unavailable(error),
         }

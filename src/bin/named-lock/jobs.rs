@@ -1,5 +1,6 @@
 //! The subcommand `jobs`, which lists the recorded runs of singleton jobs, or checks one job for a monitoring system.
 
+pub mod advice;
 mod check;
 
 use std::time::{Duration, SystemTime};
@@ -8,7 +9,7 @@ use clap::Args;
 use diesel_async::AsyncMysqlConnection;
 use diesel_named_lock::{
     LockName,
-    nonblocking::job::{JobState, LedgerCursor, LedgerEntry, LedgerError, SingletonJob, read_ledger_page},
+    nonblocking::job::{JobState, JobStatus, LedgerCursor, LedgerEntry, LedgerError, SingletonJob, read_ledger_page},
 };
 use serde_json::{Value, json};
 
@@ -24,7 +25,7 @@ use crate::{
 /// When a job's command fails, `named-lock run` records the error as this prefix followed by the exit status.
 pub const EXIT_STATUS_PREFIX: &str = "exit status ";
 
-const HEADER: [&str; 7] = ["JOB", "KEY", "RUNS", "STARTED", "TOOK", "WHERE", "STATE"];
+const HEADER: [&str; 8] = ["JOB", "KEY", "PERIOD", "RUNS", "STARTED", "TOOK", "WHERE", "STATE"];
 
 const HELP: &str = "\
 Exit status with --success-within, in the convention of monitoring plugins:
@@ -131,6 +132,7 @@ fn to_json(LedgerEntry { job, key, status, .. }: &LedgerEntry) -> Value {
     json!({
         "job": job,
         "key": key,
+        "period": period(status),
         "runs": status.runs,
         "state": state,
         "started": format_time(status.started),
@@ -147,7 +149,7 @@ fn to_json(LedgerEntry { job, key, status, .. }: &LedgerEntry) -> Value {
     })
 }
 
-fn row(LedgerEntry { job, key, status, .. }: &LedgerEntry) -> [String; 7] {
+fn row(LedgerEntry { job, key, status, .. }: &LedgerEntry) -> [String; 8] {
     let (state, ended, error) = describe(&status.state);
     let given_up = match (status.given_up, status.committed_early) {
         (true, true) => " (given up, partly committed)",
@@ -157,6 +159,7 @@ fn row(LedgerEntry { job, key, status, .. }: &LedgerEntry) -> [String; 7] {
     [
         job.clone(),
         key.clone().unwrap_or_default(),
+        period(status).unwrap_or_default(),
         status.runs.to_string(),
         format_time(status.started),
         ended.map_or_else(String::new, |ended| format_run_time(status.started, ended)),
@@ -165,9 +168,14 @@ fn row(LedgerEntry { job, key, status, .. }: &LedgerEntry) -> [String; 7] {
     ]
 }
 
+/// Returns the run's period as `NAMED_LOCK_PERIOD` shows it, and as `--period` takes it.
+fn period(status: &JobStatus) -> Option<String> {
+    status.period.as_ref().map(|period| format_time(period.start))
+}
+
 /// Formats a time as RFC 3339. A time before 1970 can't be formatted that way, but may occur if somebody has edited the
 /// table to make a job due.
-fn format_time(started: SystemTime) -> String {
+pub fn format_time(started: SystemTime) -> String {
     match started < SystemTime::UNIX_EPOCH {
         true => "before 1970".to_owned(),
         false => humantime::format_rfc3339_seconds(started).to_string(),

@@ -1,5 +1,7 @@
 //! The subcommands `make-due` and `mark-done`, which change whether a job or one of its keys is due.
 
+use std::time::{Duration, SystemTime};
+
 use clap::Args;
 use diesel_async::AsyncMysqlConnection;
 use diesel_named_lock::{
@@ -10,23 +12,26 @@ use diesel_named_lock::{
 use crate::{
     exit_status,
     failure::Failure,
-    jobs::next_page,
+    jobs::{format_time, next_page},
     output::print_line,
     server::{ServerOptions, with_response_limit},
-    values::positional_name,
+    values::{duration, period, period_start, positional_name},
 };
 
 const MAKE_DUE_HELP: &str = "\
 Exit status:
    0  the job or key is due again
-   1  nothing was changed, because no run of that job or key is recorded
+   1  nothing was changed, because no run of that job or key is recorded, or --period is not
+      the current period
   64  the command line is wrong, or names no server
   69  the server can't be reached, or refused the login or a query
   75  nothing was changed, because an application is running the job in a transaction";
 
 const MARK_DONE_HELP: &str = "\
 Exit status:
-   0  the success is recorded
+   0  the success is recorded, now or earlier
+   1  nothing was changed, because the job's schedule is unknown, or --period is neither the
+      current period nor that of the last run
   64  the command line is wrong, or names no server
   69  the server can't be reached, or refused the login or a query
   75  nothing was changed, because a run is in progress";
@@ -44,11 +49,21 @@ pub struct MakeDueOptions {
 
 /// Records a success of a job, or of one of its keys, without running anything
 ///
-/// If the job's last run has failed or was not recorded, the success counts for the period of that run, so a later
-/// period stays due. Otherwise it counts for the current period. Attempts and backoff don't matter.
+/// Without --period, the job's last run decides. If that run has failed or was not recorded, the success counts for the
+/// period of that run, so a later period stays due. If a success was recorded during the current period, nothing
+/// changes. Otherwise the success counts for the current period. The output names the period that is done. Attempts and
+/// backoff don't matter.
 #[derive(Args)]
 #[command(after_help = MARK_DONE_HELP)]
 pub struct MarkDoneOptions {
+    /// The length of the job's periods, as for `run`. Needed only if the job has never run for a period
+    #[arg(long, value_name = "TIME", value_parser = period, conflicts_with = "once_for")]
+    once_per: Option<Duration>,
+
+    /// The offset of the job's periods, as for `run`
+    #[arg(long, value_name = "TIME", value_parser = duration, requires = "once_per", conflicts_with = "once_for")]
+    offset: Option<Duration>,
+
     #[command(flatten)]
     target: Target,
 }
@@ -59,6 +74,11 @@ struct Target {
     #[arg(value_parser = positional_name)]
     name: LockName,
 
+    /// Change only the period that begins at this time, such as 2027-01-01T02:00:00Z. `jobs`, error messages and
+    /// NAMED_LOCK_PERIOD show that value
+    #[arg(long, value_name = "START", value_parser = period_start, conflicts_with = "once_for")]
+    period: Option<SystemTime>,
+
     /// Change this key, and not the job's period
     #[arg(long, value_name = "KEY")]
     once_for: Option<String>,
@@ -68,21 +88,26 @@ struct Target {
 }
 
 impl Target {
-    /// Returns the job, the words that name it in messages, and a connection.
-    async fn open(&self) -> Result<(SingletonJob, String, AsyncMysqlConnection), Failure> {
-        let (job, name) = (SingletonJob::new(&self.name)?, &self.name);
+    /// Narrows `job` to the key or period. Returns it with the words that name it in messages, and a connection.
+    async fn open(&self, job: SingletonJob) -> Result<(SingletonJob, String, AsyncMysqlConnection), Failure> {
+        let name = &self.name;
         let (job, subject) = match &self.once_for {
             Some(key) => (job.once_for(key), format!("key {key:?} of job `{name}`")),
             None => (job, format!("job `{name}`")),
         };
         job.check().map_err(Failure::usage)?;
+        let job = match self.period {
+            Some(start) => job.for_period(start),
+            None => job,
+        };
         Ok((job, subject, self.server.address()?.connect().await?))
     }
 
-    /// Returns a reminder if the job has keys and the user has named none. A user who has forgotten the key must not
-    /// believe that the key was changed.
+    /// Returns a reminder if the job has keys and the user has named no key or period. A user who has forgotten the key
+    /// must not believe that the key was changed.
     async fn reminder_of_keys(&self, conn: &mut AsyncMysqlConnection) -> Result<&'static str, Failure> {
         let has_keys = self.once_for.is_none()
+            && self.period.is_none()
             && next_page(conn, &mut LedgerCursor::one_job(self.name.as_str()))
                 .await?
                 .iter()
@@ -92,27 +117,31 @@ impl Target {
 }
 
 pub async fn make_due(MakeDueOptions { target }: &MakeDueOptions) -> Result<u8, Failure> {
-    let (job, subject, mut conn) = target.open().await?;
+    let (job, subject, mut conn) = target.open(SingletonJob::new(&target.name)?).await?;
     let Some(last) = with_response_limit(job.status(&mut conn)).await?? else {
         let text = format!("{subject} has never run in this database, so nothing was changed; `jobs` lists the runs");
-        return Err(Failure { status: exit_status::NEGATIVE_RESULT, text });
+        return Err(Failure::unchanged(text));
     };
     with_response_limit(job.make_due(&mut conn)).await??;
+    let period = match target.period {
+        Some(start) => &format!(" for period {}", format_time(start)),
+        None if last.period.is_some() => " for the current period",
+        None => "",
+    };
     let when = if last.state == JobState::Running { ", once its current run has ended" } else { "" };
-    print_line(&format!("{subject} is due again{when}{}", target.reminder_of_keys(&mut conn).await?))?;
+    print_line(&format!("{subject} is due again{period}{when}{}", target.reminder_of_keys(&mut conn).await?))?;
     Ok(exit_status::OK)
 }
 
-pub async fn mark_done(MarkDoneOptions { target }: &MarkDoneOptions) -> Result<u8, Failure> {
-    let (job, subject, mut conn) = target.open().await?;
-    let last = with_response_limit(job.status(&mut conn)).await??;
-    with_response_limit(job.mark_done(&mut conn)).await??;
-    let scope = match last.map(|last| last.state) {
-        None => "; it has never run in this database, so check the spelling with `jobs`",
-        Some(_) if target.once_for.is_some() => "",
-        Some(JobState::Succeeded { .. }) => " for the current period",
-        Some(_) => " for the period of its last run",
-    };
-    print_line(&format!("{subject} is marked as done{scope}{}", target.reminder_of_keys(&mut conn).await?))?;
+pub async fn mark_done(MarkDoneOptions { once_per, offset, target }: &MarkDoneOptions) -> Result<u8, Failure> {
+    let mut job = SingletonJob::new(&target.name)?;
+    if let Some(length) = *once_per {
+        job = job.once_per(length).offset(offset.unwrap_or_default());
+    }
+    let (job, subject, mut conn) = target.open(job).await?;
+    let is_new = with_response_limit(job.status(&mut conn)).await??.is_none();
+    let marked = with_response_limit(job.mark_done(&mut conn)).await??;
+    let spelling = if is_new { "; it has never run in this database, so check the spelling with `jobs`" } else { "" };
+    print_line(&format!("{subject} is {marked}{spelling}{}", target.reminder_of_keys(&mut conn).await?))?;
     Ok(exit_status::OK)
 }

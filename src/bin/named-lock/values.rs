@@ -1,6 +1,6 @@
 //! Parses the values of options.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use diesel_named_lock::{InvalidName, LockName};
 use url::Url;
@@ -62,6 +62,12 @@ pub fn period(text: &str) -> Result<Duration, String> {
         );
     }
     Ok(period)
+}
+
+/// Parses the start of a period, in the format of `NAMED_LOCK_PERIOD`.
+pub fn period_start(text: &str) -> Result<SystemTime, String> {
+    humantime::parse_rfc3339(text)
+        .map_err(|_| "give the period's start in UTC as `jobs` shows it, such as 2027-01-01T02:00:00Z".to_owned())
 }
 
 fn units(text: &str) -> impl Iterator<Item = &str> {

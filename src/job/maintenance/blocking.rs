@@ -7,17 +7,21 @@ use crate::{
         blocking::{Blocking, ready},
         connection::AnyConnection,
     },
-    job::{JobError, SingletonJob},
+    job::{JobError, MarkedDone, SingletonJob},
     lock::blocking::section,
 };
 
 impl SingletonJob {
     /// Makes the job or its key due again, so that it can run and succeed one more time. The count of attempts starts
-    /// again, so the job or key is no longer [given up](crate::job::JobStatus::given_up). The rest of the status does not
-    /// change.
+    /// again, so the job or key is no longer [given up](crate::job::JobStatus::given_up). The rest of the status does
+    /// not change.
+    ///
+    /// If the job has periods, the current period becomes due, even if it is not the one that you had in mind. To
+    /// repeat a particular period, name it with [`for_period`](Self::for_period).
     ///
     /// If the job has a key, only that key becomes due, and its next run does not wait for
-    /// [`at_most_every`](Self::at_most_every). A key that has never run is not affected.
+    /// [`at_most_every`](Self::at_most_every). A key that has never run is not affected. A key that has failed raises
+    /// an [alarm](Self::alarms) until it succeeds.
     ///
     /// This method does not acquire the lock, and does not wait for a run in progress. That run continues, and the job
     /// is due when it has ended. But the method is refused during a `run_transaction` for the key or interval, because
@@ -30,22 +34,33 @@ impl SingletonJob {
     ///
     /// Returns [`JobError::RunInProgress`], [`JobError::OutdatedLedger`] or any error of [`status`](Self::status).
     /// Inside a transaction, returns [`OpenTransaction`](crate::NamedLockError::OpenTransaction).
+    ///
+    /// With `for_period`, returns [`JobError::PeriodOver`] or [`JobError::UnknownPeriod`] unless that period is the
+    /// current one, and [`JobError::NoSchedule`] if neither the job's options nor the ledger show its periods.
     pub fn make_due<C: AnyConnection>(&self, conn: &mut C) -> Result<(), JobError> {
         ready(self.waive_last_run::<Blocking, C>(conn))
     }
 
     /// Records a success without running anything, whatever the job's attempts and backoff. This also ends the alarm
-    /// of a job or key that is [given up](crate::job::JobStatus::given_up). The success counts as one more run.
+    /// of a job or key that is [given up](crate::job::JobStatus::given_up). The success counts as one more run. The
+    /// result shows which work is done, and whether the call has changed anything.
     ///
-    /// If the job has a key, only that key is marked, even if it has never run. Otherwise, the job's last run decides:
+    /// If the job has a key, only that key is marked, even if it has never run. Its success counts for the status of
+    /// the whole job only if it settles the job's last run.
+    ///
+    /// With [`for_period`](Self::for_period),
+    /// only that period is marked, which must be the current period or that of the last run. Otherwise, the job's last
+    /// run decides:
     ///
     /// | the last run | the success counts for |
     /// |---|---|
     /// | has failed, or was abandoned | the period or interval of that run, so that a later one is still due |
     /// | has succeeded, and has ended in the current period or interval | nothing, so it is safe to repeat the call |
-    /// | has succeeded earlier or was [made due](Self::make_due), or there is none | the current period or interval |
+    /// | has succeeded earlier or was then [made due](Self::make_due), or there is none | the current period or interval |
     ///
-    /// The job needs no options apart from its key or interval, because the ledger knows the periods of the last run.
+    /// The ledger knows the periods of the last run, so the job needs [`once_per`](Self::once_per) only if it has never
+    /// run for a period. The ledger does not know the length of an interval, so without
+    /// [`at_most_every`](Self::at_most_every), any success counts as one in the current interval.
     ///
     /// The method briefly holds the job's lock, for which it waits for 2 seconds, or longer with
     /// [`wait_for_lock`](Self::wait_for_lock). The account needs the same privileges as for a run.
@@ -54,19 +69,22 @@ impl SingletonJob {
     /// # use diesel::MysqlConnection;
     /// # use diesel_named_lock::job::{JobError, SingletonJob};
     /// # fn settle(conn: &mut MysqlConnection) -> Result<(), JobError> {
-    /// SingletonJob::new("shop:invoices")?.once_for("2026-11-24").mark_done(conn)
+    /// let marked = SingletonJob::new("shop:invoices")?.once_for("2026-11-24").mark_done(conn)?;
+    /// println!("{marked}");
+    /// # Ok(())
     /// # }
     /// ```
     ///
     /// # Errors
     ///
     /// Returns [`JobError::RunInProgress`] during a run of the job or key, and
-    /// [`Timeout`](crate::NamedLockError::Timeout) if other work holds the job's lock. Both are transient. The other
-    /// errors are those of [`make_due`](Self::make_due) and of a section.
-    pub fn mark_done<C: AnyConnection>(&self, conn: &mut C) -> Result<(), JobError> {
+    /// [`Timeout`](crate::NamedLockError::Timeout) if other work holds the job's lock. Both are transient. Returns
+    /// [`JobError::NoSchedule`] if the job has no key, and neither its options nor the ledger show its schedule. The
+    /// other errors are those of [`make_due`](Self::make_due) and of a section.
+    pub fn mark_done<C: AnyConnection>(&self, conn: &mut C) -> Result<MarkedDone, JobError> {
         let lock = ready(self.prepare_mark::<Blocking, C>(conn))?;
         let mut active = section::enter(conn, &lock)?;
-        let recorded = ready(self.record_done::<Blocking, C>(active.conn()));
+        let recorded = ready(self.record_done::<Blocking, C>(active.conn(), &lock));
         active.finish(recorded).1.into_result()
     }
 

@@ -7,20 +7,23 @@ mod blocking;
 #[cfg(feature = "async")]
 mod nonblocking;
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::{
     error::JobError,
     ledger::{self, server_time},
+    named_period::NamedPeriod,
     outcome::JobState,
+    period::PERIOD_KEY,
     row::{self, Row},
     singleton::SingletonJob,
+    snapshot::Snapshot,
     sql::{self, Rows},
 };
 use crate::{
     driver::{
         Driver,
-        retry::{Failed, RetryOn, retry},
+        retry::{Failed, RetryOn, pauses, retry},
         transaction::commit_with_retry,
     },
     nesting::Origin,
@@ -31,22 +34,51 @@ impl SingletonJob {
     /// Makes the job due by marking its last run as waived. A waived run does not delay the next run.
     pub(super) async fn waive_last_run<D: Driver<C>, C>(&self, conn: &mut C) -> Result<(), JobError> {
         self.begin_maintenance::<D, C>(conn).await?;
+        if let Some(start) = self.named_period {
+            return self.waive_period::<D, C>(conn, start).await;
+        }
         let snapshot = self.committed_snapshot::<D, C>(conn).await?;
-        // A waiver in the job row would also make the job's period and all its other keys due.
-        let mut rows = Rows { with_job_row: self.key.is_none(), ..self.rows() };
+        let rows = self.rows_to_waive::<D, C>(conn, &snapshot).await?;
+        let waived = ledger::update::<D, C>(conn, &sql::make_due(rows), snapshot.autocommits()).await;
+        waived.map_err(|failed| self.write_error(failed))
+    }
+
+    /// Waives the run for the period that begins at `start`, and no later run.
+    async fn waive_period<D: Driver<C>, C>(&self, conn: &mut C, start: SystemTime) -> Result<(), JobError> {
+        for pause in pauses() {
+            let snapshot = self.committed_snapshot::<D, C>(conn).await?;
+            let now = self.clock::<D, C>(conn, &snapshot).await?;
+            let run = match self.find_period(start, snapshot.last_period(), now)? {
+                NamedPeriod::Due => break,
+                NamedPeriod::Recorded { is_over: true, .. } => return Err(self.period_over(start)),
+                NamedPeriod::Recorded { row, .. } => row.runs,
+            };
+            let waiver = sql::make_due_up_to(self.rows_to_waive::<D, C>(conn, &snapshot).await?, run);
+            let waived = ledger::write::<D, C>(conn, &waiver, snapshot.autocommits()).await;
+            if waived.map_err(|failed| self.write_error(failed))? > 0 {
+                break;
+            }
+            // Another run has started since the read, perhaps for the next period, or the statement was interrupted.
+            D::pause(pause).await;
+        }
+        Ok(())
+    }
+
+    async fn rows_to_waive<D: Driver<C>, C>(&self, conn: &mut C, snapshot: &Snapshot) -> Result<Rows<'_>, JobError> {
         let waived = if self.key.is_some() { &snapshot.key } else { &snapshot.job };
         if waived.as_ref().is_some_and(Row::may_be_in_transaction) {
             self.refuse_if_running::<D, C>(conn).await?;
         }
-        // Don't wait for the period row. It inherits the waiver from the job row.
-        if self.key.is_none()
-            && snapshot.last_period().is_some_and(Row::may_be_in_transaction)
-            && self.running_session::<D, C>(conn).await?.is_some()
-        {
-            rows.key = None;
+        if self.key.is_some() {
+            // A waiver in the job row would also make the job's period and all its other keys due.
+            return Ok(self.own_row());
         }
-        let waived = ledger::update::<D, C>(conn, &sql::make_due(rows), snapshot.autocommits()).await;
-        waived.map_err(|failed| self.write_error(failed))
+        // The period row inherits the waiver from the job row, until a key with an interval overwrites that row. So
+        // write to both rows, except during a run, whose transaction may have locked the period row.
+        let is_in_use = snapshot.last_period().is_some_and(|row| !row.has_ended())
+            && self.running_session::<D, C>(conn).await?.is_some();
+        let writes_period_row = self.policy.interval.is_none() && !is_in_use;
+        Ok(Rows { key: writes_period_row.then_some(PERIOD_KEY), ..self.rows() })
     }
 
     pub(super) async fn refuse_if_running<D: Driver<C>, C>(&self, conn: &mut C) -> Result<(), JobError> {

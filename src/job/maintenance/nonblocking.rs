@@ -1,10 +1,10 @@
 //! The methods that change the ledger without running the job, on async connections.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use crate::{
     driver::{connection::nonblocking::AnyConnection, nonblocking::Nonblocking},
-    job::{JobError, nonblocking::SingletonJob},
+    job::{JobError, MarkedDone, nonblocking::SingletonJob},
     lock::nonblocking::{
         cancel::{disarm_poison, poison_on_drop},
         section,
@@ -12,6 +12,12 @@ use crate::{
 };
 
 impl SingletonJob {
+    /// Names the period that [`make_due`](Self::make_due) and [`mark_done`](Self::mark_done) apply to. See the blocking
+    /// [`SingletonJob::for_period`](crate::job::SingletonJob::for_period) for details.
+    pub fn for_period(self, start: impl Into<SystemTime>) -> Self {
+        Self(self.0.for_period(start))
+    }
+
     /// Makes the job or its key due again. See the blocking
     /// [`SingletonJob::make_due`](crate::job::SingletonJob::make_due) for details.
     ///
@@ -38,7 +44,10 @@ impl SingletonJob {
     ///
     /// Returns the same errors as the blocking version.
     #[expect(clippy::manual_async_fn, reason = "`Send` is part of the signature, also for generic callers")]
-    pub fn mark_done<C: AnyConnection>(&self, conn: &mut C) -> impl Future<Output = Result<(), JobError>> + Send {
+    pub fn mark_done<C: AnyConnection>(
+        &self,
+        conn: &mut C,
+    ) -> impl Future<Output = Result<MarkedDone, JobError>> + Send {
         async move {
             let mut preparing = poison_on_drop(&mut *conn);
             let lock = self.0.prepare_mark::<Nonblocking, C>(&mut preparing).await;
@@ -47,7 +56,7 @@ impl SingletonJob {
                 Ok(active) => active,
                 Err(failure) => return Err(failure.with_holder().await.into_parts().1.into()),
             };
-            let recorded = self.0.record_done::<Nonblocking, C>(active.conn()).await;
+            let recorded = self.0.record_done::<Nonblocking, C>(active.conn(), &lock).await;
             active.finish(recorded).await.section.into_result()
         }
     }

@@ -2,12 +2,16 @@
 
 use std::{
     fmt,
+    ops::Range,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use crate::{
     driver::{Driver, retry::Failed},
-    job::{JobError, JobStatus, LedgerEntry, SingletonJob, error::check_the_data, ledger},
+    job::{
+        JobError, JobStatus, LedgerEntry, SingletonJob, ledger,
+        report::{check_the_data, subject},
+    },
 };
 
 /// A reason why a job needs attention, as [`SingletonJob::alarms`] returns it.
@@ -21,9 +25,17 @@ pub enum Alarm {
     /// The job has not succeeded within the limit.
     NoRecentSuccess,
     /// The job's last run is [given up](JobStatus::given_up), because it was the last allowed attempt.
-    GivenUp,
+    #[non_exhaustive]
+    GivenUp {
+        /// The period of that run, if the job has periods.
+        period: Option<Range<SystemTime>>,
+    },
     /// The job's last run is given up, because it has [committed a part of its work](JobStatus::committed_early).
-    CommittedEarly,
+    #[non_exhaustive]
+    CommittedEarly {
+        /// The period of that run, if the job has periods.
+        period: Option<Range<SystemTime>>,
+    },
     /// A key is [given up](JobStatus::given_up), for either reason.
     #[non_exhaustive]
     KeyGivenUp {
@@ -32,7 +44,7 @@ pub enum Alarm {
         /// The key's last run.
         status: JobStatus,
     },
-    /// A key has failed or was abandoned, and has not succeeded within the limit.
+    /// A key has failed or was abandoned, and has not succeeded within the limit, or since it was made due.
     #[non_exhaustive]
     KeyFailing {
         /// The key.
@@ -49,17 +61,26 @@ impl fmt::Display for Alarm {
         match self {
             Self::NeverRan => write!(f, "it never ran"),
             Self::NoRecentSuccess => write!(f, "it has no recent success"),
-            Self::GivenUp => write!(f, "its last run was given up"),
-            Self::CommittedEarly => write!(f, "its last run {COMMITTED_EARLY}; {}", check_the_data(false)),
+            Self::GivenUp { period } => write!(f, "{} was given up", last_run(period)),
+            Self::CommittedEarly { period } => {
+                write!(f, "{} {COMMITTED_EARLY}; {}", last_run(period), check_the_data(false, period))
+            }
             Self::KeyGivenUp { key, status } if status.committed_early => {
-                write!(f, "key {key:?} {COMMITTED_EARLY}; {}", check_the_data(true))
+                write!(f, "key {key:?} {COMMITTED_EARLY}; {}", check_the_data(true, &None))
             }
             Self::KeyGivenUp { key, .. } => write!(f, "key {key:?} was given up"),
+            Self::KeyFailing { key, status } if status.has_waived_failure => {
+                write!(f, "key {key:?} was made due, but has not succeeded yet; run the job for that key")
+            }
             Self::KeyFailing { key, status } => {
                 write!(f, "key {key:?} has no recent success (failed or abandoned runs: {})", status.failures)
             }
         }
     }
+}
+
+fn last_run(period: &Option<Range<SystemTime>>) -> String {
+    if period.is_some() { subject(&None, period) } else { "its last run".to_owned() }
 }
 
 /// A job's alarms, with the facts from which the job itself was judged.
@@ -81,8 +102,8 @@ impl SingletonJob {
         let last_run = self.last_run::<D, C>(conn).await?;
         let of_job = match &last_run {
             None => Some(Alarm::NeverRan),
-            Some(status) if status.committed_early => Some(Alarm::CommittedEarly),
-            Some(status) if status.given_up => Some(Alarm::GivenUp),
+            Some(status) if status.committed_early => Some(Alarm::CommittedEarly { period: status.period.clone() }),
+            Some(status) if status.given_up => Some(Alarm::GivenUp { period: status.period.clone() }),
             Some(status) => (status.last_success < Some(earliest)).then_some(Alarm::NoRecentSuccess),
         };
         let keys = self.find_unsuccessful_keys::<D, C>(conn).await?;
@@ -105,5 +126,8 @@ fn key_alarm(LedgerEntry { key, status, .. }: LedgerEntry, earliest: SystemTime)
         // get old, a key that is retried more often than the limit would never be reported.
         _ => true,
     };
-    (is_overdue && status.last_success < Some(earliest)).then_some(Alarm::KeyFailing { key, status })
+    // `make_due` erases the flag that shows whether the key was given up. Nothing may ever call the job for that key
+    // again, so the alarm must last.
+    let is_failing = status.has_waived_failure || is_overdue && status.last_success < Some(earliest);
+    is_failing.then_some(Alarm::KeyFailing { key, status })
 }

@@ -69,8 +69,8 @@ impl SingletonJob {
     /// Each key is judged separately, whatever the other keys do. A key raises an alarm if it is given up, or if it has
     /// failed or was abandoned and has not succeeded within `limit`. After its first failure, a key has until `limit`
     /// after the start of its last run to succeed. A second failure raises the alarm at once, because the ledger does
-    /// not show how old the first one is. The alarm ends when the key succeeds, or when you
-    /// [mark it as done](Self::mark_done) or [remove](Self::remove_keys_older_than) the key.
+    /// not show how old the first one is. So does [`make_due`](Self::make_due) after a failure. The alarm ends when the
+    /// key succeeds, or when you [mark it as done](Self::mark_done) or [remove](Self::remove_keys_older_than) the key.
     ///
     /// The ledger has no record of a key for which the job was never called, so such a key raises no alarm.
     ///

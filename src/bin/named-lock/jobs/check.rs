@@ -8,6 +8,7 @@ use diesel_named_lock::{
 };
 use humantime::format_duration;
 
+use super::advice::Work;
 use crate::{
     exit_status,
     failure::Failure,
@@ -47,9 +48,18 @@ const QUOTED_ALARMS: usize = 3;
 /// Describes the alarms that the time of the job's last success does not explain.
 fn summarize(alarms: &[Alarm]) -> String {
     let mut alarms = alarms.iter().filter(|alarm| !matches!(alarm, Alarm::NeverRan | Alarm::NoRecentSuccess));
-    let quoted: String = alarms.by_ref().take(QUOTED_ALARMS).map(|alarm| format!("; {alarm}")).collect();
+    let quoted: String = alarms.by_ref().take(QUOTED_ALARMS).map(|alarm| format!("; {}", describe(alarm))).collect();
     match alarms.count() {
         0 => quoted,
         more => format!("{quoted}; further keys with an alarm: {more}"),
+    }
+}
+
+/// Returns the alarm's text, with advice for this program instead of advice for Rust programmers.
+fn describe(alarm: &Alarm) -> String {
+    match alarm {
+        Alarm::CommittedEarly { period, .. } => Work::new(None, period.clone()).partly_committed(),
+        Alarm::KeyGivenUp { key, status, .. } if status.committed_early => Work::Key(key.clone()).partly_committed(),
+        alarm => alarm.to_string(),
     }
 }
