@@ -20,6 +20,7 @@ mod lost;
 mod machine;
 mod maintenance;
 mod mark_done;
+mod model;
 mod monitor;
 mod names;
 #[cfg(feature = "async")]
