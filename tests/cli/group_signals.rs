@@ -1,6 +1,6 @@
 //! Tests that a signal reaches the command once, whether it was sent to `named-lock`, to its process group or to both.
 
-use std::fs;
+use std::{fs, thread::sleep, time::Duration};
 
 use rustix::process::{Pid, Signal, getsid, kill_process, kill_process_group};
 use testkit::{common::*, program::Program};
@@ -77,6 +77,47 @@ fn ctrl_c_arrives_once() {
             run.assert_received(run.launcher, "INT", times);
         }
         terminal.type_in("\x04");
+    }
+}
+
+/// Calls `send` at many different moments of a run's start, and asserts that the run ends with `status` each time.
+/// `send` gets the run's terminal and its process group.
+fn assert_stops_while_starting(status: i32, send: impl Fn(&mut Terminal, Pid)) {
+    for delay in 0..25 {
+        let mut command = tool(&["run", "--verbose", &unique_name("starting"), "sleep", "600"]);
+        // Copying a large environment delays the command's fork by some milliseconds.
+        command.envs((0..5000).map(|number| (format!("FILLER_{number}"), "")));
+        let (mut terminal, mut program) = Terminal::start(&command);
+        while !program.stdout.to_string().contains("executing") {
+            sleep(Duration::from_micros(100));
+        }
+        let group = terminal.foreground_group();
+        sleep(Duration::from_millis(delay));
+        send(&mut terminal, group);
+        assert_eq!(program.status(), status, "{}", program.stdout);
+    }
+}
+
+#[test]
+fn sigterm_to_the_group_stops_a_command_that_is_just_starting() {
+    assert_stops_while_starting(128 + 15, |_, group| kill_process_group(group, Signal::TERM).unwrap());
+}
+
+#[test]
+fn ctrl_c_stops_a_command_that_is_just_starting() {
+    assert_stops_while_starting(128 + 2, |terminal, _| terminal.type_in("\x03"));
+}
+
+#[test]
+fn ctrl_c_stops_a_run_whose_supervisor_is_just_starting() {
+    for delay in 0..25 {
+        let mut command = tool(&["run", &unique_name("starting"), "sleep", "600"]);
+        command.envs((0..5000).map(|number| (format!("FILLER_{number}"), "")));
+        let (mut terminal, mut program) = Terminal::start(&command);
+        terminal.wait_for_foreground_group();
+        sleep(Duration::from_millis(2 * delay));
+        terminal.type_in("\x03");
+        assert_eq!(program.status(), 128 + 2, "{}", program.stdout);
     }
 }
 

@@ -12,7 +12,7 @@ use rustix::{
     pty::{OpenptFlags, grantpt, ioctl_tiocgptpeer, openpt, unlockpt},
     termios::{LocalModes, Winsize, tcgetattr, tcgetpgrp, tcsetwinsize},
 };
-use testkit::program::Program;
+use testkit::{common::wait_until, program::Program};
 
 pub struct Terminal(File);
 
@@ -52,6 +52,11 @@ impl Terminal {
     /// Returns the process group that receives the terminal's signals, such as the SIGINT of Ctrl-C.
     pub fn foreground_group(&self) -> Pid {
         tcgetpgrp(&self.0).expect("a terminal")
+    }
+
+    /// Waits until the program has made this terminal its controlling terminal, so that Ctrl-C reaches it.
+    pub fn wait_for_foreground_group(&self) {
+        wait_until("a foreground group", || tcgetpgrp(&self.0).is_ok());
     }
 
     /// Changes the size of the terminal. The program that runs on the terminal is notified of the change.

@@ -23,7 +23,7 @@ use rustix::{
 
 use super::{
     descendants::{Descendants, adopt_orphans},
-    signals::{self, Event, Signals},
+    signals::{self, EarlySignals, Event, Signals},
 };
 use crate::{arguments::this_program, exit_status, failure::Failure, output::print_stderr};
 
@@ -55,6 +55,7 @@ fn run_supervisor() -> io::Result<u8> {
     let mut command = this_program();
     command.arg0(SUPERVISOR_NAME).args(env::args_os().skip(1)).env(LAUNCHER, process::id().to_string());
     let supervisor = Pid::from_child(&command.spawn()?);
+    let mut early = EarlySignals::until_now();
     // Handle the signals on the main thread, to which the kernel delivers them. Another thread could look for a
     // duplicate of a signal while the main thread has yet to run the duplicate's handler.
     let stop = scopeguard::guard(signals.handle(), |signals| signals.close());
@@ -73,6 +74,8 @@ fn run_supervisor() -> io::Result<u8> {
                 requests.insert(signal.as_raw());
                 kill_process(supervisor, signal)
             }
+            // The supervisor may have missed this Ctrl-C, and it ignores a report of one until the command starts.
+            Event::KeyboardInterrupt(signal) if early.take(signal) => kill_process(supervisor, signal),
             Event::KeyboardInterrupt(_) => kill_process(supervisor, signals::KEYBOARD_INTERRUPT),
             Event::Child => Ok(()),
         };

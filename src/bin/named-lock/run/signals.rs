@@ -99,10 +99,31 @@ impl Event {
     }
 }
 
-/// The signals that [`reraise`] can raise again. Each signal has a flag, which is set once this process has received
-/// that signal. SIGQUIT is left out, because raising it would dump core.
-static RECEIVED: LazyLock<[(Signal, Arc<AtomicBool>); 3]> =
-    LazyLock::new(|| [Signal::INT, Signal::TERM, Signal::HUP].map(|signal| (signal, Arc::default())));
+/// A flag for each signal that asks to stop, which is set once this process has received that signal.
+static RECEIVED: LazyLock<[(Signal, Arc<AtomicBool>); 4]> =
+    LazyLock::new(|| TERMINATING.map(|signal| (signal, Arc::default())));
+
+/// The requests to stop that this process had received by the time that it had started a child.
+///
+/// A signal to the process group reaches the child only if it was sent after the child's fork, and we can't tell on
+/// which side of the fork one of these signals was sent. So they must be forwarded, even at the risk of a duplicate.
+pub struct EarlySignals(Vec<Signal>);
+
+impl EarlySignals {
+    /// Call this right after starting the child.
+    pub fn until_now() -> Self {
+        Self(received().collect())
+    }
+
+    /// Returns whether this is the first report of an early `signal`.
+    pub fn take(&mut self, signal: Signal) -> bool {
+        self.0.extract_if(.., |early| *early == signal).count() > 0
+    }
+}
+
+fn received() -> impl Iterator<Item = Signal> {
+    RECEIVED.iter().filter(|(_, received)| received.load(SeqCst)).map(|(signal, _)| *signal)
+}
 
 pub struct Signals(SignalsInfo<WithOrigin>);
 
@@ -259,10 +280,11 @@ pub fn is_caught(signal: i32) -> bool {
 /// A calling shell aborts its script only if its child died of the signal. Exiting with the status 128 + N is not
 /// enough.
 pub fn reraise(status: u8) {
-    for (signal, received) in RECEIVED.iter() {
+    // Raising SIGQUIT would dump core.
+    for signal in received().filter(|signal| *signal != Signal::QUIT) {
         // Don't raise the signal if this process is PID 1 of a container. PID 1 can't be killed by a signal that it
         // sends to itself.
-        if status == exit_status::from_signal(*signal) && received.load(SeqCst) && std::process::id() != 1 {
+        if status == exit_status::from_signal(signal) && std::process::id() != 1 {
             let _ = emulate_default_handler(signal.as_raw());
         }
     }

@@ -19,7 +19,7 @@ use super::{
     leftovers::Leftovers,
     options::{OnLoss, RunOptions},
     processes::{process, processes},
-    signals::{Event, Route, Signals},
+    signals::{EarlySignals, Event, Route, Signals},
     stop_requests::StopRequests,
     witness::Witness,
 };
@@ -88,6 +88,7 @@ struct SupervisedCommand<'a> {
     /// Whether the witness reports the signals to `group`.
     is_witnessed: bool,
     deliveries: Deliveries,
+    early_signals: EarlySignals,
     descendants: Descendants,
     /// The wait status and the end time of the command's own process, once that process has been reaped.
     ended: Option<(WaitStatus, Instant)>,
@@ -109,9 +110,10 @@ impl<'a> SupervisedCommand<'a> {
         let (descendants, words) = (Descendants::in_this_session(), options.command());
         let (group, terminal) = (process(getpid()).map(|own| own.group), File::open("/dev/tty").ok());
         // Wait until the witness has set its traps, and discard its reports, because the command has missed those
-        // signals. Do this last, because a signal between this line and the command's fork is not forwarded.
+        // signals.
         witness.catch_up().await;
         let command = command::start(&words, variables)?;
+        let early_signals = EarlySignals::until_now();
         witness.guard(command).await;
         Ok(Self {
             options,
@@ -121,6 +123,7 @@ impl<'a> SupervisedCommand<'a> {
             group,
             terminal,
             deliveries: Deliveries::default(),
+            early_signals,
             descendants,
             leftovers: Leftovers::new(options.grace),
             is_aborted: false,
@@ -267,13 +270,18 @@ impl<'a> SupervisedCommand<'a> {
         self.record_sessions(event);
         let Some(command) = self.running_pid() else { return };
         let to_forward = match event {
-            Event::Terminate(signal) | Event::Forward(signal) => {
+            Event::Terminate(signal) => {
+                (self.deliveries.must_forward(signal, route) | self.early_signals.take(signal)).then_some(signal)
+            }
+            Event::Forward(signal) => {
+                // If this signal asks to stop, the command itself has sent it, so it was sent after the fork.
+                self.early_signals.take(signal);
                 self.deliveries.must_forward(signal, route).then_some(signal)
             }
             Event::KeyboardInterrupt(signal) => {
                 // The launcher has reported Ctrl-C, and will not pass on the signal itself.
                 [Signal::INT, Signal::QUIT].into_iter().for_each(|signal| self.deliveries.forget(signal));
-                self.has_left_group().then_some(signal)
+                (self.early_signals.take(signal) || self.has_left_group()).then_some(signal)
             }
             Event::Child => None,
         };
