@@ -32,7 +32,8 @@ pub fn print_line(text: &str) -> Result<(), Failure> {
 /// Writes a message to standard error, as one escaped line that begins with the program's name. Ignores write errors,
 /// such as a closed stream.
 pub fn print_stderr(text: impl Display) {
-    let _ = writeln!(io::stderr(), "named-lock: {}", Escaped(&text.to_string()));
+    // Write the line in one piece, because many runs may share a log.
+    let _ = io::stderr().write_all(format!("named-lock: {}\n", Escaped(&text.to_string())).as_bytes());
 }
 
 /// Writes clap's message about a wrong command line to standard error, with the arguments that it quotes escaped. The
