@@ -88,6 +88,17 @@ fn ctrl_c_at_the_password_prompt_ends_the_program_and_restores_the_terminal() {
 }
 
 #[test]
+fn ctrl_d_at_the_password_prompt_says_that_no_password_was_entered() {
+    let (mut terminal, mut program) = Terminal::start(&tool(&["run", "--ask-password", "x", "true"]));
+    program.stdout.wait_for("Password: ");
+    wait_until("the terminal to show nothing", || !terminal.echoes());
+    terminal.type_in("\x04");
+    let ended = program.finish();
+    assert_eq!((ended.status, terminal.echoes()), (64, true));
+    assert!(ended.stdout.contains("no password was entered"), "{ended:?}");
+}
+
+#[test]
 fn ask_password_fails_without_a_terminal() {
     let mut in_no_session = std::process::Command::new("setsid");
     in_no_session.args([

@@ -28,6 +28,7 @@ mod monitor;
 mod option_files;
 mod outages;
 mod output;
+mod piles;
 mod process_list;
 mod quorum;
 mod recipes;

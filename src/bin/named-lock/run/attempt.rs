@@ -1,10 +1,15 @@
 //! Makes one attempt on one connection: acquires the locks, runs the command, and releases the locks.
+//!
+//! A run that may wait first *tries* its locks without waiting. Only if one is busy does the run take a seat (see the
+//! module `seats`), and request the locks again. So seats cost a run nothing if its lock is free.
 
 use std::{
     io::{self, IsTerminal},
+    mem,
     time::Duration,
 };
 
+use diesel::QueryResult;
 use diesel_async::AsyncMysqlConnection;
 use diesel_named_lock::{
     GuardError, LockName, NamedLockError,
@@ -22,6 +27,7 @@ use super::{
     heartbeat::{CommandOutcome, Heartbeat},
     job,
     options::RunOptions,
+    seats::Seat,
     sql, waiting,
     watchdog::{Phase, Watchdog},
 };
@@ -31,7 +37,7 @@ use crate::{
     jobs::EXIT_STATUS_PREFIX,
     output::print_stderr,
     server::{Address, RESPONSE_LIMIT, with_response_limit},
-    sql::limit_table_waits,
+    sql::{disconnect, limit_table_waits},
 };
 
 /// The timeout that stands for "wait forever": ten years. We avoid the library's own endless wait, because that wait
@@ -43,6 +49,9 @@ const ENDLESS: Duration = Duration::from_hours(10 * 365 * 24);
 /// lock while that run is starting.
 const JOB_DELAY: Duration = Duration::from_secs(10);
 
+/// The shortest time for which a run waits for a locked table, for example with `--no-wait`.
+const SHORTEST_TABLE_WAIT: Duration = Duration::from_secs(2);
+
 /// The reason why an attempt ended without running the command.
 pub enum NotRun {
     /// The lock was not free in time, or the job is not due.
@@ -52,10 +61,23 @@ pub enum NotRun {
     /// The job was skipped, although its work is not done and no other process is doing that work. This variant is
     /// separate from `Skipped`, so that `--conflict-exit-code 0` can't make this outcome look like a success.
     NotDone(Failure),
+    /// The lock or the ledger is busy, and too many other runs are waiting on the server. The run must poll.
+    NoSeat(Failure),
     /// The server is unreachable or read-only. Another attempt may succeed.
     Disconnected(Failure),
     /// Any other error. The run ends without another attempt.
     Refused(Failure),
+}
+
+impl NotRun {
+    /// Returns the end of a run whose time is up while `failure` is still in its way.
+    pub fn timed_out(failure: Failure, options: &RunOptions) -> Self {
+        match failure.status {
+            exit_status::NOT_ACQUIRED if options.job.is_given() => Self::NotDone(failure),
+            exit_status::NOT_ACQUIRED => Self::Skipped(failure.text),
+            _ => Self::Refused(failure),
+        }
+    }
 }
 
 /// The error of a section or of a job's run. It keeps the library's error intact, so that the caller can check the
@@ -70,12 +92,24 @@ enum RunError {
     Work(#[from] Failure),
 }
 
+impl RunError {
+    /// Returns whether a try has failed because a lock was busy, or perhaps because the ledger was locked.
+    fn is_cured_by_waiting(&self) -> bool {
+        matches!(
+            self,
+            Self::Lock(NamedLockError::Timeout { .. }) | Self::Job(JobError::Ledger { is_transient: true, .. })
+        )
+    }
+}
+
 /// The state of the wait for the lock, which may span several attempts.
 #[derive(Clone, Copy)]
 pub struct Wait {
     pub start: Instant,
-    /// Whether the previous attempt lost its connection after a long wait (see `LONG_WAIT`).
+    /// Whether the previous attempt lost its connection after a long wait (see the module `retries`).
     pub was_disconnected: bool,
+    /// Whether an earlier attempt has reported that the run has no seat.
+    pub has_named_holder: bool,
 }
 
 /// Acquires the lock on `conn`, runs the command, and releases the lock. Returns the program's exit status, or the
@@ -91,25 +125,26 @@ pub async fn attempt(
     let (phase, phases) = watch::channel(Phase::Waiting);
     // The server counts the idle limit in whole seconds.
     let idle_limit = Duration::from_secs(options.idle_limit.as_secs());
-    let mut attempt =
-        Attempt { options, address, wait, phase: &phase, idle_limit, progress: JoinSet::new(), command_outcome: None };
+    let mut attempt = Attempt {
+        options,
+        address,
+        wait,
+        phase: &phase,
+        idle_limit,
+        is_trying: options.time_left(wait.start) != Some(Duration::ZERO),
+        seat: None,
+        progress: JoinSet::new(),
+        command_outcome: None,
+    };
     let prepared = with_response_limit(attempt.prepare(&mut conn, lock, job)).await.map_err(NotRun::Disconnected)?;
     let (session, lock) = match prepared {
         Ok(prepared) => prepared,
-        Err(failure) => return attempt.conclude(conn, Err(failure)).await,
+        Err(failure) => return attempt.conclude(conn, Err(failure.into())).await,
     };
-    if options.verbose || (io::stderr().is_terminal() && !options.quiet) {
-        attempt.progress.spawn(waiting::report(address.clone(), lock.clone()));
-    }
     let limit_before = attempt.time_left().saturating_add(RESPONSE_LIMIT + job.map_or(Duration::ZERO, |_| JOB_DELAY));
     let watchdog =
         Watchdog { address, lock: &lock, session, limit_before, limit_after: options.idle_limit.max(RESPONSE_LIMIT) };
-    let work = async {
-        match job {
-            Some(job) => attempt.with_job(conn, job, &lock).await,
-            None => attempt.with_lock(conn, &lock).await,
-        }
-    };
+    let work = attempt.try_then_wait(conn, &lock, job);
     let started = Instant::now();
     let stuck = tokio::select! {
         biased;
@@ -137,6 +172,9 @@ struct Attempt<'a> {
     /// The session's idle limit under the lock, which is `--idle-limit` unless the server has a shorter
     /// `wait_timeout`.
     idle_limit: Duration,
+    /// Whether the run may wait, but has no seat yet, and so must not wait for a lock or for long for a table.
+    is_trying: bool,
+    seat: Option<Seat>,
     /// The background task that prints who holds the lock while we wait. Dropping the set aborts the task.
     progress: JoinSet<()>,
     /// How the command ended, or `None` if we have not tried to start it.
@@ -160,7 +198,7 @@ impl Attempt<'_> {
             sql::lift_statement_limit(conn).await.map_err(Failure::unavailable)?;
         }
         if job.is_some() || self.options.fenced {
-            let limit = self.options.time_left(self.wait.start).unwrap_or(self.options.idle_limit);
+            let limit = if self.is_trying && job.is_some() { Duration::ZERO } else { self.table_wait() };
             limit_table_waits(conn, limit).await.map_err(Failure::unavailable)?;
         }
         match job {
@@ -169,36 +207,97 @@ impl Attempt<'_> {
         }
     }
 
+    /// Performs the attempt after [`Self::prepare`].
+    async fn try_then_wait(
+        mut self,
+        mut conn: AsyncMysqlConnection,
+        lock: &NamedLock,
+        job: Option<&SingletonJob>,
+    ) -> Result<u8, NotRun> {
+        loop {
+            let options = self.options;
+            if !self.is_trying && (options.verbose || (io::stderr().is_terminal() && !options.quiet)) {
+                self.progress.spawn(waiting::report(self.address.clone(), lock.clone()));
+            }
+            let result;
+            (conn, result) = match job {
+                Some(job) => {
+                    let result = self.with_job(&mut conn, job, lock).await?;
+                    (conn, result)
+                }
+                None => self.with_lock(conn, lock).await,
+            };
+            let busy = match result {
+                Err(error) if self.is_trying && error.is_cured_by_waiting() => error,
+                result => return self.conclude(conn, result).await,
+            };
+            match self.take_seat(&mut conn, job.is_some()).await {
+                Ok(true) => {}
+                Ok(false) => return Err(self.leave_without_seat(conn, lock, busy).await),
+                Err(error) => return self.conclude(conn, Err(Failure::unavailable(error).into())).await,
+            }
+        }
+    }
+
+    /// Takes a seat, and prepares the session for waiting. Returns `false` if no seat is free.
+    async fn take_seat(&mut self, conn: &mut AsyncMysqlConnection, is_job: bool) -> QueryResult<bool> {
+        self.seat = Seat::take(conn, self.options.name()).await?;
+        self.is_trying = self.seat.is_none();
+        if self.seat.is_some() && is_job {
+            limit_table_waits(conn, self.table_wait()).await?;
+        }
+        Ok(self.seat.is_some())
+    }
+
+    /// Ends the attempt of a run that may not wait on the server. `busy` is the error of its try for `lock`.
+    async fn leave_without_seat(self, mut conn: AsyncMysqlConnection, lock: &NamedLock, busy: RunError) -> NotRun {
+        // If a shared run hangs, the holder of `lock` is only the first exclusive run that waits, so look there later.
+        let mut locks = Vec::from_iter(self.options.lock_against_shared_runs());
+        locks.push(lock.clone());
+        if let RunError::Lock(NamedLockError::Timeout { name, .. }) = &busy {
+            locks.extend(NamedLock::new(name));
+        }
+        let busy = self.failure(busy);
+        if !self.wait.has_named_holder && !self.options.quiet {
+            waiting::report_no_seat(&mut conn, self.options.name(), &locks, &busy).await;
+        }
+        disconnect(conn).await;
+        NotRun::NoSeat(busy)
+    }
+
     /// Runs the command under `lock`, for a run that is not a job.
-    async fn with_lock(mut self, conn: AsyncMysqlConnection, lock: &NamedLock) -> Result<u8, NotRun> {
+    async fn with_lock(
+        &mut self,
+        conn: AsyncMysqlConnection,
+        lock: &NamedLock,
+    ) -> (AsyncMysqlConnection, Result<(), RunError>) {
         let mut guard = match self.with_time_limits(lock.clone()).acquire(conn).await.map_err(GuardError::into_parts) {
             Ok(guard) => guard,
-            Err((conn, error)) => {
-                let failure = self.lock_failure(error);
-                return self.conclude(conn, Err(failure)).await;
-            }
+            Err((conn, error)) => return (conn, Err(error.into())),
         };
         let held = guard.names()[0].clone();
         let result = self.run_excluding_shared(&mut guard, held).await;
         match guard.release().await.map_err(GuardError::into_parts) {
-            Ok(conn) => self.conclude(conn, result).await,
-            Err((conn, error)) => self.conclude(conn, Err(error.into())).await,
+            Ok(conn) => (conn, result),
+            Err((conn, error)) => (conn, Err(error.into())),
         }
     }
 
-    /// Runs the command as a singleton job. The job acquires the locks itself, and records the result.
+    /// Runs the command as a singleton job. The job acquires the locks itself, and records the result. The outer error
+    /// means that the job has skipped the command.
     async fn with_job(
-        mut self,
-        mut conn: AsyncMysqlConnection,
+        &mut self,
+        conn: &mut AsyncMysqlConnection,
         job: &SingletonJob,
         lock: &NamedLock,
-    ) -> Result<u8, NotRun> {
-        let mut job = job.clone().wait_for_lock(self.time_left()).idle_limit(self.options.idle_limit);
+    ) -> Result<Result<(), RunError>, NotRun> {
+        let job = job.clone().idle_limit(self.options.idle_limit);
+        let mut job = if self.is_trying { job.fail_if_busy() } else { job.wait_for_lock(self.time_left()) };
         if let Some(lock) = self.options.lock_against_shared_runs() {
             job = job.also_lock(lock);
         }
         let mut has_command_failed = false;
-        let outcome = job.run_with(&mut conn, async |conn, run| {
+        let outcome = job.run_with(conn, async |conn, run| {
             self.run(conn, lock.names()[0].clone(), job::variables(Some(&run))).await?;
             let status = self.command_outcome.as_ref().ok_or_else(|| Failure::disconnected(job.name()))?.exit_status();
             has_command_failed = status != exit_status::OK;
@@ -208,42 +307,35 @@ impl Attempt<'_> {
                 Ok(())
             }
         });
-        let result = match outcome.await {
+        Ok(match outcome.await {
             Ok(JobOutcome::Ran(())) => Ok(()),
             Err(_) if has_command_failed => Ok(()),
-            Err(RunError::Work(failure)) => Err(failure),
-            Err(RunError::Lock(error) | RunError::Job(JobError::Lock(error))) => Err(self.lock_failure(error)),
+            Err(RunError::Job(JobError::Lock(error))) => Err(error.into()),
             // A period that is given up counts as not due, because the next period has new attempts.
             Err(RunError::Job(error @ JobError::GivenUp { key: None, committed_early: false, .. })) => {
                 return Err(NotRun::Skipped(Failure::from(error).text));
             }
-            Err(RunError::Job(error)) => Err(error.into()),
+            Err(error) => Err(error),
             Ok(outcome) => {
                 let text = format!("job `{}` has {outcome}", job.name());
                 let JobOutcome::NotDue { .. } = outcome else { return Err(NotRun::Skipped(text)) };
-                match self.options.job.not_due(&mut conn, &job, text).await {
+                match self.options.job.not_due(conn, &job, text).await {
                     Ok(not_run) => return Err(not_run),
-                    Err(failure) => Err(failure),
+                    Err(failure) => Err(failure.into()),
                 }
             }
-        };
-        self.conclude(conn, result).await
+        })
     }
 
     /// Runs the command while the session holds the lock `held`. An exclusive run first acquires a second lock, because
     /// runs with `--shared` use different locks on the server and are not excluded by `held`.
-    async fn run_excluding_shared(&mut self, conn: &mut AsyncMysqlConnection, held: LockName) -> Result<(), Failure> {
+    async fn run_excluding_shared(&mut self, conn: &mut AsyncMysqlConnection, held: LockName) -> Result<(), RunError> {
         // A run that needs no second lock re-enters `held`, so that the command still runs inside a section. The
         // heartbeat's queries may need to wait for as long as the idle limit allows, and the library permits that only
         // inside a section.
         let lock = self.options.lock_against_shared_runs().unwrap_or(NamedLock::new(&held)?.reentrant());
         let lock = self.with_time_limits(lock);
-        let ran = lock.run(conn, async |conn| Ok::<_, RunError>(self.run(conn, held, job::variables(None)).await?));
-        ran.await.map_err(|error| match error {
-            RunError::Lock(error) => self.lock_failure(error),
-            RunError::Job(error) => error.into(),
-            RunError::Work(failure) => failure,
-        })
+        lock.run(conn, async |conn| Ok(self.run(conn, held, job::variables(None)).await?)).await
     }
 
     /// Runs the command once all locks are held, and stores the result in `self.command_outcome`. That field stays
@@ -255,6 +347,14 @@ impl Attempt<'_> {
         mut variables: Variables,
     ) -> Result<(), Failure> {
         self.progress.shutdown().await;
+        let was_trying = mem::take(&mut self.is_trying);
+        if was_trying && self.options.fenced && self.options.job.is_given() {
+            // The job has recorded its start, so a failure to get the token would use up an attempt.
+            limit_table_waits(conn, self.table_wait()).await.map_err(Failure::unavailable)?;
+        }
+        if let Some(seat) = self.seat.take() {
+            seat.release(conn).await;
+        }
         if self.options.verbose {
             print_stderr(format!("getting lock took {:.6} seconds", self.wait.start.elapsed().as_secs_f64()));
             print_stderr(format!("executing {}", command::name(&self.options.command())));
@@ -264,7 +364,9 @@ impl Attempt<'_> {
         if self.options.job.is_given() {
             // From now on, wait up to `--idle-limit` for a locked table, even with `--no-wait`. The wait is worthwhile,
             // because the job would run again if we failed to record its success.
-            limit_table_waits(conn, self.options.idle_limit).await.map_err(Failure::unavailable)?;
+            limit_table_waits(conn, self.options.idle_limit.max(SHORTEST_TABLE_WAIT))
+                .await
+                .map_err(Failure::unavailable)?;
         }
         let heartbeat = Heartbeat { options: self.options, phase: self.phase, name: held, idle_limit: self.idle_limit };
         self.command_outcome = heartbeat.run(conn, &variables).await;
@@ -292,16 +394,13 @@ impl Attempt<'_> {
     /// Ends the attempt. If we tried to start the command, returns the exit status. Otherwise returns the reason why
     /// the command was not started. `result` is the result of acquiring and releasing the locks, not the result of the
     /// command.
-    async fn conclude(self, mut conn: AsyncMysqlConnection, result: Result<(), Failure>) -> Result<u8, NotRun> {
-        let name = self.options.name();
+    async fn conclude(self, mut conn: AsyncMysqlConnection, result: Result<(), RunError>) -> Result<u8, NotRun> {
+        let (name, result) = (self.options.name(), result.map_err(|error| self.failure(error)));
         if let Some(command_outcome) = self.command_outcome {
             return Ok(report(command_outcome, result, self.options));
         }
         Err(match result {
-            Err(failure) if failure.status == exit_status::NOT_ACQUIRED => match self.options.job.is_given() {
-                true => NotRun::NotDone(failure),
-                false => NotRun::Skipped(failure.text),
-            },
+            Err(failure) if failure.status == exit_status::NOT_ACQUIRED => NotRun::timed_out(failure, self.options),
             // A read-only server or a broken connection justifies another attempt, even if the server has recovered by
             // now.
             Err(failure) if failure == self.read_only() || failure == Failure::disconnected(name) => {
@@ -323,8 +422,17 @@ impl Attempt<'_> {
         if session.is_read_only && !self.options.allow_read_only { Err(self.read_only()) } else { Ok(()) }
     }
 
-    fn lock_failure(&self, error: NamedLockError) -> Failure {
-        if matches!(error, NamedLockError::ReadOnly { .. }) { self.read_only() } else { error.into() }
+    fn failure(&self, mut error: RunError) -> Failure {
+        // The library knows only the last part of the wait.
+        if let RunError::Lock(NamedLockError::Timeout { waited, .. }) = &mut error {
+            *waited = self.wait.start.elapsed();
+        }
+        match error {
+            RunError::Lock(NamedLockError::ReadOnly { .. }) => self.read_only(),
+            RunError::Lock(error) => error.into(),
+            RunError::Job(error) => error.into(),
+            RunError::Work(failure) => failure,
+        }
     }
 
     fn read_only(&self) -> Failure {
@@ -336,7 +444,12 @@ impl Attempt<'_> {
     }
 
     fn with_time_limits(&self, lock: NamedLock) -> NamedLock {
-        lock.timeout(self.time_left()).idle_limit(self.options.idle_limit)
+        lock.timeout(if self.is_trying { Duration::ZERO } else { self.time_left() }).idle_limit(self.options.idle_limit)
+    }
+
+    /// Returns how long the run may wait for a locked table before its command starts.
+    fn table_wait(&self) -> Duration {
+        self.options.time_left(self.wait.start).unwrap_or(self.options.idle_limit).max(SHORTEST_TABLE_WAIT)
     }
 
     fn time_left(&self) -> Duration {

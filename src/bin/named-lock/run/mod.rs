@@ -9,11 +9,12 @@
 //!
 //! # The steps of a run
 //!
-//! 1. [`run`] connects to the server and makes an *attempt* on that connection. If the connection fails before the
-//!    command has started, `run` may reconnect and make another attempt. The command is started at most once.
-//! 2. The module `attempt` acquires the lock, either directly or through a singleton job. During the wait, the module
-//!    `watchdog` checks that the connection is not stuck. On a terminal or with `--verbose`, the module `waiting` also
-//!    prints who holds the lock.
+//! 1. [`run`] connects to the server and makes an *attempt* on that connection. If the attempt ends before the command
+//!    has started, the module `retries` decides whether to make another one. The command is started at most once.
+//! 2. The module `attempt` acquires the lock, either directly or through a singleton job. If the lock is busy, the run
+//!    waits on the server only if the module `seats` has room for it. During the wait, the module `watchdog` checks
+//!    that the connection is not stuck. On a terminal or with `--verbose`, the module `waiting` also prints who holds
+//!    the lock.
 //! 3. The module `supervise` starts the command, enforces `--max-time`, and forwards the signals that the module
 //!    `deliveries` selects. Meanwhile, the module `heartbeat` periodically confirms that the session still holds the
 //!    lock. If the lock is lost, `supervise` reacts as `--on-loss` specifies. The module `stop_requests` decides
@@ -33,6 +34,8 @@ mod launcher;
 mod leftovers;
 mod options;
 mod processes;
+mod retries;
+mod seats;
 mod signals;
 mod sql;
 mod stop_requests;
@@ -42,54 +45,47 @@ mod waiting;
 mod watchdog;
 mod witness;
 
-use std::time::Duration;
-
 use tokio::time::{Instant, sleep};
 
-use self::attempt::{NotRun, Wait, attempt};
-pub use self::{launcher::launch, options::RunOptions};
-use crate::{failure::Failure, output::print_stderr};
-
-const FIRST_BACKOFF: Duration = Duration::from_millis(100);
-const MAX_BACKOFF: Duration = Duration::from_secs(2);
-
-/// If a connection breaks after waiting for longer than this, a proxy or a firewall may have closed it for being idle.
-/// The run then reconnects, even without `--timeout`.
-const LONG_WAIT: Duration = Duration::from_secs(20);
+use self::{
+    attempt::{NotRun, attempt},
+    retries::Retries,
+};
+pub use self::{launcher::launch, options::RunOptions, seats::is_seat};
+use crate::failure::Failure;
 
 pub async fn run(options: &RunOptions) -> Result<u8, Failure> {
     let job = options.job.build(options.name(), options.allow_read_only)?;
     let lock = options.lock()?;
     let skip = |status, text| if options.is_quiet(status) { Ok(status) } else { Err(Failure { status, text }) };
     let address = options.server.address()?;
-    let (mut wait, mut backoff) = (Wait { start: Instant::now(), was_disconnected: false }, FIRST_BACKOFF);
-    loop {
-        let conn = address.connect_with_time_left(options.time_left(wait.start)).await;
+    let mut retries = Retries::new(options);
+    let not_run = loop {
+        let left = options.time_left(retries.wait.start);
+        let conn = match retries.is_polling() {
+            true => address.connect_unless_denied(left).await,
+            false => address.connect_with_time_left(left).await,
+        };
         let connected = Instant::now();
-        let result = match conn {
-            Ok(conn) => attempt(conn, options, &lock, job.as_ref(), &address, wait).await,
-            Err(error) if error.is_transient => Err(NotRun::Disconnected(error.into())),
-            Err(error) => Err(NotRun::Refused(error.into())),
+        let pause = match conn {
+            Ok(conn) => match attempt(conn, options, &lock, job.as_ref(), &address, retries.wait).await {
+                Ok(status) => return Ok(status),
+                Err(not_run) => retries.after_attempt(not_run, connected.elapsed()),
+            },
+            Err(error) => retries.after_failed_login(error),
         };
-        let failure = match result {
-            Ok(status) => return Ok(status),
-            Err(NotRun::Skipped(text)) => return skip(options.conflict_exit_code, text),
-            Err(NotRun::Done(text)) => {
-                return skip(options.job.done_exit_code.unwrap_or(options.conflict_exit_code), text);
-            }
-            Err(NotRun::NotDone(failure)) if options.quiet => return Ok(failure.status),
-            Err(NotRun::NotDone(failure) | NotRun::Refused(failure)) => return Err(failure),
-            Err(NotRun::Disconnected(failure)) => failure,
-        };
-        wait.was_disconnected = connected.elapsed() > LONG_WAIT;
-        // Without `--timeout`, retry only if the connection broke after a long wait. If we retried after every failure,
-        // the runs that cron starts would pile up unnoticed while the server is down.
-        let left = options.time_left(wait.start).or(wait.was_disconnected.then_some(Duration::MAX));
-        let Some(left) = left.filter(|left| !left.is_zero()) else { return Err(failure) };
-        if options.verbose {
-            print_stderr(format!("{failure}; retrying"));
+        match pause {
+            Ok(pause) => sleep(options.time_left(retries.wait.start).map_or(pause, |left| left.min(pause))).await,
+            Err(not_run) => break not_run,
         }
-        sleep(backoff.min(left)).await;
-        backoff = MAX_BACKOFF.min(backoff * 2);
+    };
+    match not_run {
+        NotRun::Skipped(text) => skip(options.conflict_exit_code, text),
+        NotRun::Done(text) => skip(options.job.done_exit_code.unwrap_or(options.conflict_exit_code), text),
+        NotRun::NotDone(failure) if options.quiet => Ok(failure.status),
+        NotRun::NotDone(failure)
+        | NotRun::NoSeat(failure)
+        | NotRun::Disconnected(failure)
+        | NotRun::Refused(failure) => Err(failure),
     }
 }

@@ -26,7 +26,8 @@ const USAGE: &str = "named-lock run [OPTIONS] <NAME> [--] <COMMAND>...
 /// Runs a command while holding a named lock, like flock(1), but across all hosts that use the same server
 ///
 /// If the lock is held, named-lock waits in the server's queue. On a terminal, named-lock shows the lock's holder
-/// during the wait.
+/// during the wait. Waiting runs keep at most a quarter of the connections that the server or their account allows. Any
+/// further run says so, and polls for the lock without keeping a connection.
 ///
 /// Signals are forwarded only to the command, not to its children. If the command fails or a signal stops it, the
 /// processes that it leaves running get SIGTERM, and then SIGKILL after --grace. The lock is released last.

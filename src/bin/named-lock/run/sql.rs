@@ -5,10 +5,13 @@ use std::time::Duration;
 use diesel::{
     QueryResult,
     dsl::sql,
-    sql_types::{BigInt, Bool, Unsigned},
+    sql_types::{BigInt, Bool, Nullable, Text, Unsigned},
 };
 use diesel_async::{AsyncMysqlConnection, RunQueryDsl, SimpleAsyncConnection};
-use diesel_named_lock::program::{ACCEPT_TRANSPORT, is_read_only};
+use diesel_named_lock::{
+    LockName,
+    program::{ACCEPT_TRANSPORT, is_read_only},
+};
 
 pub struct Session {
     pub id: u64,
@@ -44,12 +47,6 @@ pub async fn lift_statement_limit(conn: &mut AsyncMysqlConnection) -> QueryResul
     conn.batch_execute("SET SESSION max_statement_time = 0").await
 }
 
-/// Disconnects by asking the server to end the session. Dropping the connection would only close the socket, and
-/// MariaDB logs a warning when that happens.
-pub async fn disconnect(mut conn: AsyncMysqlConnection) {
-    let _ = conn.batch_execute("ROLLBACK AND NO CHAIN RELEASE").await;
-}
-
 /// Returns whether the session with the connection id `id` is executing a statement. That session must belong to the
 /// same account as `conn`, so that the query needs no privilege.
 pub async fn is_executing(conn: &mut AsyncMysqlConnection, id: u64) -> QueryResult<bool> {
@@ -57,4 +54,38 @@ pub async fn is_executing(conn: &mut AsyncMysqlConnection, id: u64) -> QueryResu
         "SELECT COUNT(*) > 0 FROM information_schema.PROCESSLIST WHERE ID = {id} AND COMMAND IN ('Query', 'Prepare', 'Execute') LIMIT 1"
     );
     sql::<Bool>(&query).get_result(conn).await
+}
+
+/// The connection limits that apply to a session, and the hashes from which the module `seats` builds its lock names.
+pub struct Limits {
+    pub for_server: u64,
+    pub for_account: Option<u64>,
+    pub account_hash: u64,
+    pub name_hash: u64,
+}
+
+pub async fn limits(conn: &mut AsyncMysqlConnection, name: &LockName) -> QueryResult<Limits> {
+    // The session's `max_user_connections` is the account's own limit, or else the server's limit for each account.
+    let query = sql::<(Unsigned<BigInt>, BigInt, Unsigned<BigInt>, Unsigned<BigInt>)>(
+        "SELECT CAST(@@GLOBAL.max_connections AS UNSIGNED), CAST(@@SESSION.max_user_connections AS SIGNED), \
+         CAST(CRC32(CURRENT_USER()) AS UNSIGNED), CAST(CRC32(",
+    );
+    let query = query.bind::<Text, _>(name.as_str()).sql(") AS UNSIGNED) LIMIT 1");
+    let (for_server, for_account, account_hash, name_hash): (_, i64, _, _) = query.get_result(conn).await?;
+    let for_account = u64::try_from(for_account).ok().filter(|&limit| limit > 0);
+    Ok(Limits { for_server, for_account, account_hash, name_hash })
+}
+
+/// Acquires the first lock of `names` that is free, and returns its name. The names must need no escaping.
+pub async fn acquire_any(conn: &mut AsyncMysqlConnection, names: Vec<String>) -> QueryResult<Option<String>> {
+    let cases = names.iter().enumerate().map(|(index, name)| format!("WHEN GET_LOCK('{name}', 0) THEN {index} "));
+    let query = format!("SELECT CAST(CASE {}END AS UNSIGNED) LIMIT 1", cases.collect::<String>());
+    let index: Option<u64> = sql::<Nullable<Unsigned<BigInt>>>(&query).get_result(conn).await?;
+    Ok(index.and_then(|index| names.into_iter().nth(index as usize)))
+}
+
+/// Releases the locks `names`, which must need no escaping.
+pub async fn release_all(conn: &mut AsyncMysqlConnection, names: &[String]) -> QueryResult<()> {
+    let calls: Vec<_> = names.iter().map(|name| format!("RELEASE_LOCK('{name}')")).collect();
+    conn.batch_execute(&format!("DO {}", calls.join(", "))).await
 }

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use diesel_async::AsyncMysqlConnection;
 use diesel_named_lock::{
-    SessionInfo,
+    LockName, SessionInfo,
     nonblocking::{NamedLock, operator::holders},
 };
 use tokio::time::{Instant, sleep};
 
-use super::sql;
-use crate::{failure::Failure, output::spawn_print_stderr, server::Address};
+use crate::{failure::Failure, output::spawn_print_stderr, server::Address, sql::disconnect};
 
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
 const LONGEST_PAUSE: Duration = Duration::from_mins(1);
@@ -37,24 +37,38 @@ pub async fn report(address: Address, lock: NamedLock) {
             if first_seen.0 != Some(holder.connection_id) {
                 first_seen = (Some(holder.connection_id), Instant::now());
             }
-            let others = match holders.len() - 1 {
-                0 => String::new(),
-                others => format!(", and by {others} more"),
-            };
-            format!(
-                "; held for {} or longer by {}{others}",
-                seconds_since(first_seen.1),
-                holder.clone().without_values()
-            )
+            format!("; held for {} or longer by {}", seconds_since(first_seen.1), describe(holder, holders.len()))
         });
         let _ = spawn_print_stderr(format!("waiting for `{name}` for {}{held}", seconds_since(start))).await;
     }
 }
 
+/// Tells the user that the run of the lock `name` has no seat. Names the holder of the first of `locks` that is held,
+/// or else quotes `busy`, which says what the run is waiting for.
+pub async fn report_no_seat(conn: &mut AsyncMysqlConnection, name: &LockName, locks: &[NamedLock], busy: &Failure) {
+    let mut obstacle = busy.to_string();
+    for lock in locks {
+        if let Ok(holders @ [first, ..]) = holders(conn, lock).await.as_deref() {
+            obstacle = format!("it is held by {}", describe(first, holders.len()));
+            break;
+        }
+    }
+    spawn_print_stderr(format!(
+        "waiting for `{name}` without a connection, because too many runs wait on the server; {obstacle}; check \
+         whether a job hangs, and add -n to skip a run while its lock is busy"
+    ));
+}
+
+/// Describes the `first` of `count` holders.
+fn describe(first: &SessionInfo, count: usize) -> String {
+    let others = if count > 1 { &format!(", and by {} more", count - 1) } else { "" };
+    format!("{}{others}", first.clone().without_values())
+}
+
 async fn query_holders(address: &Address, lock: &NamedLock) -> Result<Vec<SessionInfo>, Failure> {
-    let mut conn = address.connect_unless_denied().await?;
+    let mut conn = address.connect_unless_denied(None).await?;
     let holders = holders(&mut conn, lock).await.map_err(Failure::unavailable);
-    sql::disconnect(conn).await;
+    disconnect(conn).await;
     holders
 }
 

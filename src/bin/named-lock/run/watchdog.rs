@@ -15,7 +15,8 @@ use tokio::{
 use super::{launcher::launcher, signals::Signals, sql};
 use crate::{
     output::spawn_print_stderr,
-    server::{Address, ConnectError, RESPONSE_LIMIT},
+    server::{Address, Cause, ConnectError, RESPONSE_LIMIT},
+    sql::disconnect,
 };
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(10);
@@ -80,7 +81,8 @@ impl Watchdog<'_> {
         while failed < MAX_FAILED_PROBES {
             sleep(pause).await;
             let probed = timeout(RESPONSE_LIMIT, self.is_waiter_gone()).await.ok();
-            let denial = probed.as_ref().and_then(|probed| probed.as_ref().err()).filter(|error| error.is_denied);
+            let denial =
+                probed.as_ref().and_then(|probed| probed.as_ref().err()).filter(|error| error.cause == Cause::Denied);
             if let Some(ConnectError { text, .. }) = denial.filter(|_| !was_denied) {
                 spawn_print_stderr(format!(
                     "warning: the wait for `{}` goes on, {DENIED}: {text}",
@@ -99,12 +101,12 @@ impl Watchdog<'_> {
     /// Returns `true` if the lock is free and our session is not waiting for it on the server. This can happen after a
     /// failover, for example, when new connections reach a different server than the waiting connection did.
     async fn is_waiter_gone(&self) -> Result<bool, ConnectError> {
-        let mut conn = self.address.connect_unless_denied().await?;
+        let mut conn = self.address.connect_unless_denied(None).await?;
         // Also require that the lock is free, because the process list alone is unreliable behind a proxy. Until we
         // request a lock, a proxy may move us to another session, so `self.session` may be out of date.
         let is_free = holders(&mut conn, self.lock).await.is_ok_and(|holders| holders.is_empty());
         let is_gone = is_free && sql::is_executing(&mut conn, self.session).await == Ok(false);
-        sql::disconnect(conn).await;
+        disconnect(conn).await;
         Ok(is_gone)
     }
 }

@@ -14,7 +14,10 @@ use std::{
 
 use diesel_async::AsyncMysqlConnection;
 use mysql_async::{Conn, DriverError, IoError, Opts, OptsBuilder};
-use tokio::time::{sleep, timeout};
+use tokio::{
+    sync::{Semaphore, oneshot},
+    time::{sleep, timeout},
+};
 
 use super::{
     Address,
@@ -22,7 +25,7 @@ use super::{
     password::describe_refused,
     tls,
 };
-use crate::failure::Failure;
+use crate::{failure::Failure, sql::disconnect};
 
 /// The default time limit for each step, such as a login or a query, in case the server does not respond.
 pub const RESPONSE_LIMIT: Duration = Duration::from_secs(10);
@@ -34,11 +37,16 @@ pub const RESPONSE_LIMIT: Duration = Duration::from_secs(10);
 /// before any process has fallen back to the old password.
 const MAX_JITTER: Duration = Duration::from_secs(2);
 
-/// The error numbers of a server that is full (1040, 1203, 1226), not ready (1047), in offline mode (3032, 6400, 6401),
-/// or shutting down (1053, 1317, 1927). If a proxy can't reach its server, MySQL Router sends 2003, and ProxySQL sends
-/// 2002, 9001 or 9002.
-const TRANSIENT_ERRORS: [u16; 14] =
-    [1040, 1203, 1226, 1047, 3032, 6400, 6401, 1053, 1317, 1927, 2003, 2002, 9001, 9002];
+/// How many logins may continue in the background after their time limit (see [`Address::connect_in_time`]).
+const MAX_LATE_LOGINS: usize = 16;
+
+/// The error numbers with which a server refuses a login because of its own connection limit (1040), or because of an
+/// account's limit (1203, 1226).
+const FULL: [u16; 3] = [1040, 1203, 1226];
+
+/// The error numbers of a server that is not ready (1047), in offline mode (3032, 6400, 6401), or shutting down (1053,
+/// 1317, 1927). If a proxy can't reach its server, MySQL Router sends 2003, and ProxySQL sends 2002, 9001 or 9002.
+const DOWN: [u16; 11] = [1047, 3032, 6400, 6401, 1053, 1317, 1927, 2003, 2002, 9001, 9002];
 
 /// The error numbers for "access denied". The server sends them for a wrong password, and also for an unencrypted login
 /// to an account that requires encryption.
@@ -55,10 +63,22 @@ const DRIVER_PANICKED: &str =
 #[derive(Clone)]
 pub struct ConnectError {
     pub text: String,
-    /// Whether a later attempt may succeed. This is false for a wrong password or an invalid certificate, for example.
-    pub is_transient: bool,
-    /// Whether the server has refused the password.
-    pub is_denied: bool,
+    pub cause: Cause,
+}
+
+/// Why a login has failed.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Cause {
+    /// The server or the account has no free connection.
+    Full,
+    /// The server is unreachable, or accepts no logins at the moment.
+    Down,
+    /// The server has not responded in time.
+    Silent,
+    /// The server has refused the password.
+    Denied,
+    /// Any failure that a later attempt would repeat, such as an invalid certificate.
+    Other,
 }
 
 impl From<ConnectError> for Failure {
@@ -76,29 +96,43 @@ impl Address {
     /// with a new password. `left` does not limit the login itself.
     pub async fn connect_with_time_left(&self, left: Option<Duration>) -> Result<AsyncMysqlConnection, ConnectError> {
         self.passwords().forget_refusals();
-        self.try_passwords(left).await
+        self.connect_unless_denied(left).await
     }
 
     /// Connects, unless the available passwords are already known to be wrong. In that case, returns the earlier error
     /// without contacting the server. Use this for connections that are opened periodically, because repeated failed
-    /// logins may block the account.
-    pub async fn connect_unless_denied(&self) -> Result<AsyncMysqlConnection, ConnectError> {
-        self.try_passwords(None).await
-    }
-
-    async fn try_passwords(&self, left: Option<Duration>) -> Result<AsyncMysqlConnection, ConnectError> {
+    /// logins may block the account. `left` has the same meaning as for [`Self::connect_with_time_left`].
+    pub async fn connect_unless_denied(&self, left: Option<Duration>) -> Result<AsyncMysqlConnection, ConnectError> {
         if self.passwords().is_next_new() {
             sleep(jitter(left)).await;
         }
         loop {
             let password = self.passwords().next(self.opts().pass())?;
-            let opts = self.opts.clone().pass(password.clone()).into();
-            match timeout(self.connect_timeout, self.try_connect(&opts)).await {
-                Ok(Err(error)) if error.is_denied => self.passwords().refuse(password, error),
-                Ok(connected) => return connected.inspect(|_| self.passwords().accept(password)),
-                Err(_) => return Err(self.error(format!("no response within {:?}", self.connect_timeout), true)),
+            match self.connect_in_time(self.opts.clone().pass(password.clone()).into()).await {
+                Some(Err(error)) if error.cause == Cause::Denied => self.passwords().refuse(password, error),
+                Some(connected) => return connected.inspect(|_| self.passwords().accept(password)),
+                None => return Err(self.error(format!("no response within {:?}", self.connect_timeout), Cause::Silent)),
             }
         }
+    }
+
+    /// Makes one login, and returns `None` if it does not end within the connect timeout.
+    ///
+    /// A late login continues in the background, and then disconnects. If we abandoned it, a frozen server would find
+    /// many unfinished handshakes when it resumes. It would then block this host, and with it the application.
+    async fn connect_in_time(&self, opts: Opts) -> Option<Result<AsyncMysqlConnection, ConnectError>> {
+        static BACKGROUND: Semaphore = Semaphore::const_new(MAX_LATE_LOGINS);
+        let Ok(permit) = BACKGROUND.try_acquire() else {
+            return timeout(self.connect_timeout, self.try_connect(&opts)).await.ok();
+        };
+        let (address, (sender, result)) = (self.clone(), oneshot::channel());
+        tokio::spawn(async move {
+            if let Err(Ok(unwanted)) = sender.send(address.try_connect(&opts).await) {
+                disconnect(unwanted).await;
+            }
+            drop(permit);
+        });
+        timeout(self.connect_timeout, result).await.ok()?.ok()
     }
 
     async fn try_connect(&self, opts: &Opts) -> Result<AsyncMysqlConnection, ConnectError> {
@@ -107,15 +141,12 @@ impl Address {
             // it.
             let mut files = self.tls.files().filter(|_| opts.ssl_opts().is_some());
             match files.find_map(|file| Some(format!("{file}: {}", fs::read(file).err()?))) {
-                Some(unreadable) => self.error(unreadable, false),
-                None => ConnectError {
-                    is_denied: is_denied(&error),
-                    ..self.error(explain(&error, opts, self.password_source.as_deref()), is_transient(&error))
-                },
+                Some(unreadable) => self.error(unreadable, Cause::Other),
+                None => self.error(explain(&error, opts, self.password_source.as_deref()), cause(&error)),
             }
         })?;
         self.passwords().plugin = Plugin::of(&conn);
-        AsyncMysqlConnection::try_from(conn).await.map_err(|error| self.error(error, true))
+        AsyncMysqlConnection::try_from(conn).await.map_err(|error| self.error(error, Cause::Down))
     }
 
     /// Logs in. With `ssl_mode=preferred`, retries without encryption if the server does not support TLS.
@@ -128,14 +159,16 @@ impl Address {
         }
     }
 
-    fn error(&self, why: impl Display, is_transient: bool) -> ConnectError {
-        let text = format!("no connection to the server at {}: {why}", self.display_name);
-        ConnectError { text, is_transient, is_denied: false }
+    fn error(&self, why: impl Display, cause: Cause) -> ConnectError {
+        ConnectError { text: format!("no connection to the server at {}: {why}", self.display_name), cause }
     }
 }
 
 fn jitter(left: Option<Duration>) -> Duration {
-    let longest = left.map_or(MAX_JITTER, |left| left.min(MAX_JITTER));
+    random_up_to(left.map_or(MAX_JITTER, |left| left.min(MAX_JITTER)))
+}
+
+pub fn random_up_to(longest: Duration) -> Duration {
     longest / 1000 * (RandomState::new().hash_one(()) % 1000) as u32
 }
 
@@ -216,14 +249,20 @@ fn wants_next_plugin(error: &mysql_async::Error) -> bool {
     payload.starts_with(&[AUTH_SWITCH])
 }
 
-fn is_transient(error: &mysql_async::Error) -> bool {
+fn cause(error: &mysql_async::Error) -> Cause {
     match error {
-        mysql_async::Error::Server(error) => TRANSIENT_ERRORS.contains(&error.code),
-        // The driver reports a failed TLS handshake as `InvalidData`, and a retry would not fix that failure.
-        mysql_async::Error::Io(IoError::Io(error)) => {
-            !matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::PermissionDenied)
-        }
-        error => matches!(error, mysql_async::Error::Driver(DriverError::ConnectionClosed)),
+        _ if is_denied(error) => Cause::Denied,
+        mysql_async::Error::Server(error) if FULL.contains(&error.code) => Cause::Full,
+        mysql_async::Error::Server(error) if DOWN.contains(&error.code) => Cause::Down,
+        mysql_async::Error::Io(IoError::Io(error)) => match error.kind() {
+            // The queue of a Unix socket is full of connections that the server has yet to accept.
+            ErrorKind::WouldBlock => Cause::Full,
+            // The driver reports a failed TLS handshake as `InvalidData`, and a retry would not fix that failure.
+            ErrorKind::InvalidData | ErrorKind::PermissionDenied => Cause::Other,
+            _ => Cause::Down,
+        },
+        mysql_async::Error::Driver(DriverError::ConnectionClosed) => Cause::Down,
+        _ => Cause::Other,
     }
 }
 

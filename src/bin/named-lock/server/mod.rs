@@ -25,13 +25,19 @@ mod text_file;
 mod tls;
 mod url;
 
-use std::{collections::HashSet, env, ffi::OsString, path::PathBuf};
+use std::{
+    collections::HashSet,
+    env,
+    ffi::OsString,
+    io::ErrorKind,
+    path::{Path, PathBuf},
+};
 
 use clap::Args;
 use mysql_async::Opts;
 
 pub use self::{
-    connect::{ConnectError, RESPONSE_LIMIT, with_response_limit},
+    connect::{Cause, ConnectError, RESPONSE_LIMIT, random_up_to, with_response_limit},
     url::Address,
 };
 use self::{option_file::ClientOptions, text_file::Setting};
@@ -104,6 +110,10 @@ impl ServerOptions {
         }
         address.passwords().file.clone_from(&self.credentials.password_file);
         Ok(address.with_password_override(password))
+    }
+
+    pub fn has_password_file(&self) -> bool {
+        self.credentials.password_file.as_deref().is_some_and(Path::is_file)
     }
 
     fn url(&self) -> Result<Option<Setting>, Failure> {
@@ -195,9 +205,10 @@ impl Credentials {
             return password::read(path).map(Some);
         }
         if self.ask_password {
-            let asked = rpassword::prompt_password("Password: ");
-            let no_terminal = |error| format!("there is no terminal to ask for the password: {error}");
-            let value = asked.map_err(no_terminal).map_err(Failure::usage)?;
+            let value = rpassword::prompt_password("Password: ").map_err(|error| match error.kind() {
+                ErrorKind::UnexpectedEof => Failure::usage("no password was entered: type it, and then press Enter"),
+                _ => Failure::usage(format!("there is no terminal to ask for the password: {error}")),
+            })?;
             return Ok(Some(Setting { value, source: "the prompt".into() }));
         }
         Ok(None)

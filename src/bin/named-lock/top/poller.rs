@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use diesel_async::AsyncMysqlConnection;
-use diesel_named_lock::{nonblocking::operator::named_locks, operator::GroupedLocks};
+use diesel_named_lock::operator::GroupedLocks;
 use tokio::{
     sync::mpsc::{self, Receiver},
     time::sleep,
@@ -11,7 +11,8 @@ use tokio::{
 
 use crate::{
     failure::Failure,
-    server::{Address, ConnectError},
+    list::read_locks,
+    server::{Address, Cause, ConnectError},
 };
 
 const REFRESH: Duration = Duration::from_secs(1);
@@ -20,8 +21,7 @@ const REFRESH: Duration = Duration::from_secs(1);
 pub type PollResult = Result<GroupedLocks, String>;
 
 pub async fn poll(mut conn: AsyncMysqlConnection) -> Result<(GroupedLocks, AsyncMysqlConnection), Failure> {
-    let listing = named_locks(&mut conn).await.map_err(Failure::unavailable)?;
-    Ok((listing.grouped(), conn))
+    Ok((read_locks(&mut conn).await?, conn))
 }
 
 /// Spawns a task that polls the server periodically, and returns the receiver for its results. The separate task keeps
@@ -34,7 +34,7 @@ pub fn spawn(address: Address) -> Receiver<PollResult> {
             let polled = async {
                 let conn = match open_conn.take() {
                     Some(conn) => conn,
-                    None => address.connect_unless_denied().await.map_err(explain)?,
+                    None => address.connect_unless_denied(None).await.map_err(explain)?,
                 };
                 poll(conn).await
             };
@@ -57,6 +57,6 @@ pub fn spawn(address: Address) -> Receiver<PollResult> {
 /// Converts a connection error, and adds advice if the password was refused. The advice goes before the error, because
 /// the screen truncates long lines.
 fn explain(error: ConnectError) -> Failure {
-    let advice = if error.is_denied { "restart with a valid password; " } else { "" };
+    let advice = if error.cause == Cause::Denied { "restart with a valid password; " } else { "" };
     Failure::unavailable(format!("{advice}{}", error.text))
 }
