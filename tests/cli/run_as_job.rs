@@ -159,7 +159,7 @@ fn a_success_after_the_lock_was_lost_announces_the_retry() {
     lost.close_input();
     assert_eq!(lost.status(), 76);
     let stderr = lost.finish().stderr;
-    assert!(stderr.contains("the job may run again") && stderr.contains("`mark-done"), "{stderr}");
+    assert!(stderr.contains("the job may run again") && stderr.contains("`mark-done --period "), "{stderr}");
     job.assert_run("--once-per 1d echo again", 0, "again");
 }
 

@@ -11,9 +11,6 @@ use crate::{
     output::print_stderr,
 };
 
-/// The risk and the advice for a job whose command has succeeded, but whose success may be missing from the ledger.
-pub const RECORD_SUCCESS: &str = "the job may run again; unless `jobs` shows the success, record it with `mark-done`";
-
 /// The message and the exit status with which the program ends when it can't do what the user asked for.
 #[derive(Debug, PartialEq, thiserror::Error)]
 #[error("{text}")]

@@ -6,6 +6,7 @@
 use std::{
     io::{self, IsTerminal},
     mem,
+    sync::OnceLock,
     time::Duration,
 };
 
@@ -33,8 +34,8 @@ use super::{
 };
 use crate::{
     exit_status,
-    failure::{Failure, RECORD_SUCCESS},
-    jobs::EXIT_STATUS_PREFIX,
+    failure::Failure,
+    jobs::{EXIT_STATUS_PREFIX, advice::Work},
     output::print_stderr,
     server::{Address, RESPONSE_LIMIT, with_response_limit},
     sql::{disconnect, limit_table_waits},
@@ -125,11 +126,13 @@ pub async fn attempt(
     let (phase, phases) = watch::channel(Phase::Waiting);
     // The server counts the idle limit in whole seconds.
     let idle_limit = Duration::from_secs(options.idle_limit.as_secs());
+    let job_work = OnceLock::new();
     let mut attempt = Attempt {
         options,
         address,
         wait,
         phase: &phase,
+        job_work: &job_work,
         idle_limit,
         is_trying: options.time_left(wait.start) != Some(Duration::ZERO),
         seat: None,
@@ -156,8 +159,8 @@ pub async fn attempt(
         stuck = watchdog.expired(phases) => stuck,
     };
     let Phase::Ended(status) = stuck else { return Err(NotRun::Disconnected(Failure::no_response())) };
-    let risk = match job {
-        Some(_) if status == exit_status::OK => RECORD_SUCCESS,
+    let risk = match job_work.get() {
+        Some(work) if status == exit_status::OK => &work.record_success(),
         Some(_) => "the job may run again",
         None => "the lock may have been lost",
     };
@@ -169,6 +172,8 @@ struct Attempt<'a> {
     address: &'a Address,
     wait: Wait,
     phase: &'a watch::Sender<Phase>,
+    /// The key or period that a job's command was started for.
+    job_work: &'a OnceLock<Work>,
     /// The session's idle limit under the lock, which is `--idle-limit` unless the server has a shorter
     /// `wait_timeout`.
     idle_limit: Duration,
@@ -298,6 +303,7 @@ impl Attempt<'_> {
         }
         let mut has_command_failed = false;
         let outcome = job.run_with(conn, async |conn, run| {
+            self.job_work.get_or_init(|| Work::new(run.key.clone(), run.period.clone()));
             self.run(conn, lock.names()[0].clone(), job::variables(Some(&run))).await?;
             let status = self.command_outcome.as_ref().ok_or_else(|| Failure::disconnected(job.name()))?.exit_status();
             has_command_failed = status != exit_status::OK;
@@ -397,7 +403,7 @@ impl Attempt<'_> {
     async fn conclude(self, mut conn: AsyncMysqlConnection, result: Result<(), RunError>) -> Result<u8, NotRun> {
         let (name, result) = (self.options.name(), result.map_err(|error| self.failure(error)));
         if let Some(command_outcome) = self.command_outcome {
-            return Ok(report(command_outcome, result, self.options));
+            return Ok(report(command_outcome, result, name, self.job_work.get()));
         }
         Err(match result {
             Err(failure) if failure.status == exit_status::NOT_ACQUIRED => NotRun::timed_out(failure, self.options),
@@ -462,7 +468,7 @@ impl Attempt<'_> {
 
 /// Prints any error that occurred while running the command or releasing the lock, and returns the program's exit
 /// status.
-fn report(command_outcome: CommandOutcome, released: Result<(), Failure>, options: &RunOptions) -> u8 {
+fn report(command_outcome: CommandOutcome, released: Result<(), Failure>, name: &LockName, work: Option<&Work>) -> u8 {
     let status = command_outcome.status.unwrap_or_else(Failure::report);
     match released {
         Ok(()) if !command_outcome.is_lost => status,
@@ -472,8 +478,8 @@ fn report(command_outcome: CommandOutcome, released: Result<(), Failure>, option
         // The lock was lost. Use our own message, because the library's message may contain an internal lock name, such
         // as a slot of the shared lock or a hash.
         _ => {
-            let name = options.name();
-            let retry = if status == 0 && options.job.is_given() { &format!("; {RECORD_SUCCESS}") } else { "" };
+            let retry =
+                work.filter(|_| status == 0).map(|work| format!("; {}", work.record_success())).unwrap_or_default();
             let overlap = "the command has run, but another one may have overlapped with it";
             report_loss(&format!("named lock `{name}` was lost: {overlap}{retry}"), status)
         }
