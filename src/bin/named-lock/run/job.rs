@@ -10,7 +10,7 @@ use diesel_named_lock::{
 };
 use humantime::format_rfc3339_seconds;
 
-use super::{attempt::NotRun, command::Variables};
+use super::{command::Variables, outcome::NotRun};
 use crate::{
     exit_status,
     failure::Failure,

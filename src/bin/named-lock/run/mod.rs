@@ -33,6 +33,7 @@ mod job;
 mod launcher;
 mod leftovers;
 mod options;
+mod outcome;
 mod processes;
 mod retries;
 mod seats;
@@ -47,10 +48,7 @@ mod witness;
 
 use tokio::time::{Instant, sleep};
 
-use self::{
-    attempt::{NotRun, attempt},
-    retries::Retries,
-};
+use self::{attempt::attempt, outcome::NotRun, retries::Retries};
 pub use self::{launcher::launch, options::RunOptions, seats::is_seat};
 use crate::failure::Failure;
 

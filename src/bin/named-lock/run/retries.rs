@@ -7,10 +7,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{
-    attempt::{NotRun, Wait},
-    options::RunOptions,
-};
+use super::{attempt::Wait, options::RunOptions, outcome::NotRun};
 use crate::{
     failure::Failure,
     output::spawn_print_stderr,
