@@ -207,10 +207,9 @@ pub enum JobError {
 
     /// A run of [`run_transaction`](super::SingletonJob::run_transaction) has failed, but [a part of its work may be
     /// stored](crate::docs::jobs#a-partly-committed-run), for example because `TRUNCATE` or a procedure has committed,
-    /// or because a MyISAM table can't roll back. A
-    /// retry could repeat that part, so the run's period, key or interval is given up. Check the data, and then
-    /// call [`make_due`](super::SingletonJob::make_due) or [`mark_done`](super::SingletonJob::mark_done) for the
-    /// run's key or [period](super::SingletonJob::for_period).
+    /// or because a MyISAM table can't roll back. A retry could repeat that part, so the run's period, key or interval
+    /// is given up. Check the data, and then call [`make_due`](super::SingletonJob::make_due) or
+    /// [`mark_done`](super::SingletonJob::mark_done) for the run's key or [period](super::SingletonJob::for_period).
     ///
     /// This error replaces the closure's own error.
     #[error(
@@ -328,15 +327,14 @@ pub enum JobError {
     /// this key. For example, the holder is running another key, a period, or the same job in another database. The
     /// closure has not run.
     #[error(
-        "job `{job}` has not run for key {:?}: its lock is busy with {}",
+        "job `{job}` has not run for key {:?}: its lock is busy with {}{}; call it again{}",
         excerpt(.key),
+        if *is_scheduled_run { "its scheduled run" } else { "other work" },
+        held_by(.holder),
         if *is_scheduled_run {
-            format!("its scheduled run{}; call it again when that run has ended, or wait longer for the lock", held_by(.holder))
+            " when that run has ended, or wait longer for the lock"
         } else {
-            format!(
-                "other work{}; call it again, wait longer for the lock, or use a lock per key and per database on all machines",
-                held_by(.holder)
-            )
+            ", wait longer for the lock, or use a lock per key and per database on all machines"
         },
         job = .job.escaped()
     )]
@@ -405,7 +403,8 @@ pub enum JobError {
         if *.committed_early {
             check_the_data_and_code(.key.is_some(), .period)
         } else {
-            format!("fix the cause, then allow more attempts, or call `make_due`{}", for_this_run(.key.is_some(), .period))
+            "fix the cause, then allow more attempts, or call `make_due`".to_owned()
+                + &for_this_run(.key.is_some(), .period)
         },
         job = .job.escaped()
     )]

@@ -418,12 +418,10 @@ impl SingletonJob {
     ///
     /// ```no_run
     /// # use diesel::MysqlConnection;
-    /// # use diesel_named_lock::job::SingletonJob;
-    /// # fn repair(conn: &mut MysqlConnection) -> anyhow::Result<()> {
-    /// let start: jiff::Timestamp = "2027-01-15T02:00:00Z".parse()?;
-    /// SingletonJob::new("shop:interest")?.for_period(start).make_due(conn)?;
-    /// # Ok(())
-    /// # }
+    /// # use diesel_named_lock::job::{JobError, SingletonJob};
+    /// fn repeat(conn: &mut MysqlConnection, start: std::time::SystemTime) -> Result<(), JobError> {
+    ///     SingletonJob::new("shop:interest")?.for_period(start).make_due(conn)
+    /// }
     /// ```
     ///
     /// A job with this option can't run. To make up for a past period, run a [backfill](crate::docs::jobs#backfills).

@@ -88,8 +88,8 @@ impl From<JobError> for Failure {
                 Self { status: exit_status::NOT_ACQUIRED, text: format!("job `{job}` has not run: {reason}") }
             }
             JobError::NoSchedule { job, .. } => Self::unchanged(format!(
-                "job `{job}` was not changed: it has not run for a period in this database; check its name with `jobs`; \
-                 for a key, add --once-for KEY; for a new job, give `mark-done` the job's --once-per and --offset"
+                "job `{job}` was not changed: it has not run for a period in this database; check its name with \
+                 `jobs`; for a key, add --once-for KEY; for a new job, give `mark-done` its --once-per and --offset"
             )),
             JobError::PeriodOver { job, start, .. } => Self::unchanged(format!(
                 "job `{job}` was not changed: period {} is over, and won't run again; if its work is missing, run a \

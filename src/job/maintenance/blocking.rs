@@ -48,9 +48,8 @@ impl SingletonJob {
     /// If the job has a key, only that key is marked, even if it has never run. Its success counts for the status of
     /// the whole job only if it settles the job's last run.
     ///
-    /// With [`for_period`](Self::for_period),
-    /// only that period is marked, which must be the current period or that of the last run. Otherwise, the job's last
-    /// run decides:
+    /// With [`for_period`](Self::for_period), only that period is marked, which must be the current period or that of
+    /// the last run. Without a key or a period, the job's last run decides:
     ///
     /// | the last run | the success counts for |
     /// |---|---|
