@@ -119,6 +119,24 @@ fn a_period_that_was_made_due_stays_due_after_a_key_with_an_interval_has_run() {
 }
 
 #[test]
+fn making_a_period_due_does_not_turn_the_run_of_a_key_into_its_status() {
+    let (database, [job, daily, key]) = (database_with_ledger(), jobs());
+    let mut conn = database.connect();
+    set_clock(&mut conn, HOUR);
+    assert_runs(&key, &mut conn);
+    daily.make_due(&mut conn).unwrap();
+    assert_eq!(daily.status(&mut conn).unwrap(), None);
+
+    set_clock(&mut conn, 2 * HOUR);
+    run_and_fail(&daily, &mut conn);
+    set_clock(&mut conn, 3 * HOUR);
+    assert_runs(&job.clone().once_for("other").at_most_every(MINUTE), &mut conn);
+    job.make_due(&mut conn).unwrap();
+    assert_eq!(database.health(&job), (None, 1));
+    assert_eq!(assert_runs(&daily, &mut conn).attempt, 1);
+}
+
+#[test]
 fn making_a_key_due_or_removing_it_does_not_affect_the_period() {
     let (database, [job, daily, key]) = (database_with_ledger(), jobs());
     let mut conn = database.connect();

@@ -65,20 +65,22 @@ impl SingletonJob {
     }
 
     async fn rows_to_waive<D: Driver<C>, C>(&self, conn: &mut C, snapshot: &Snapshot) -> Result<Rows<'_>, JobError> {
-        let waived = if self.key.is_some() { &snapshot.key } else { &snapshot.job };
+        // A waiver in the job row would make all of the job's work due, so a key gets none there. It would also erase
+        // the flag that shows a key's run in that row, and the run would then pass for the job's last period.
+        let is_for_period = self.policy.interval.is_none() && (self.policy.period.is_some() || snapshot.has_periods());
+        let shows_key = snapshot.job.as_ref().and_then(Row::flags).is_some_and(|flags| flags.is_for_key);
+        let with_job_row = self.key.is_none() && !(is_for_period && shows_key);
+        let waived = if with_job_row { &snapshot.job } else { &snapshot.key };
         if waived.as_ref().is_some_and(Row::may_be_in_transaction) {
             self.refuse_if_running::<D, C>(conn).await?;
         }
-        if self.key.is_some() {
-            // A waiver in the job row would also make the job's period and all its other keys due.
-            return Ok(self.own_row());
-        }
         // The period row inherits the waiver from the job row, until a key with an interval overwrites that row. So
         // write to both rows, except during a run, whose transaction may have locked the period row.
-        let is_in_use = snapshot.last_period().is_some_and(|row| !row.has_ended())
+        let is_in_use = with_job_row
+            && snapshot.last_period().is_some_and(|row| !row.has_ended())
             && self.running_session::<D, C>(conn).await?.is_some();
-        let writes_period_row = self.policy.interval.is_none() && !is_in_use;
-        Ok(Rows { key: writes_period_row.then_some(PERIOD_KEY), ..self.rows() })
+        let key = self.key.as_deref().or((is_for_period && !is_in_use).then_some(PERIOD_KEY));
+        Ok(Rows { with_job_row, key, ..self.rows() })
     }
 
     pub(super) async fn refuse_if_running<D: Driver<C>, C>(&self, conn: &mut C) -> Result<(), JobError> {

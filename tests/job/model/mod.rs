@@ -64,7 +64,9 @@ impl Sequence {
                 assert_eq!(self.site.mark_done(&mut self.conn, target), self.model.mark_done(target));
             }
             15..19 => {
-                let target = self.target();
+                let mut target = self.target();
+                // Until a job has run for a period, only its options show that the call is not for its last key.
+                target.has_schedule |= self.model.job.last.is_none() && target.period.is_none();
                 self.note(format!("make_due {target:?}"));
                 assert_eq!(self.site.make_due(&mut self.conn, target), self.model.make_due(target));
             }
