@@ -26,9 +26,9 @@ const LONG_WAIT: Duration = Duration::from_secs(20);
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 
-/// After a slow poll, the pause may exceed [`LONGEST_PAUSE`] by this multiple of the poll's duration. Otherwise many
-/// runs would be connected at any moment if the network is slow, or if each poll waits for a locked table.
-const PAUSE_PER_POLL_TIME: u32 = 60;
+/// Each pause is longer by up to this multiple of the last poll's duration. Otherwise many runs would be connected at
+/// any moment if the server is overloaded, if the network is slow, or if each poll waits for a locked table.
+const PAUSE_PER_POLL_TIME: u32 = 20;
 
 /// A run reports a full server only after this time, because a burst of runs can fill a server for a moment.
 const BRIEFLY_FULL: Duration = Duration::from_secs(10);
@@ -145,7 +145,7 @@ impl<'a> Retries<'a> {
 }
 
 fn longest_pause(waited: Duration, poll_time: Duration) -> Duration {
-    (FIRST_PAUSE + waited / 2).min(LONGEST_PAUSE + poll_time * PAUSE_PER_POLL_TIME)
+    (FIRST_PAUSE + waited / 2).min(LONGEST_PAUSE) + poll_time * PAUSE_PER_POLL_TIME
 }
 
 #[cfg(test)]
@@ -153,9 +153,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_pause_grows_with_the_wait_up_to_a_limit_that_only_slow_polls_raise() {
+    fn the_pause_grows_with_the_wait_up_to_a_limit_and_is_longer_after_a_slow_poll() {
         let pause = |(waited, poll_time)| longest_pause(Duration::from_secs(waited), Duration::from_secs(poll_time));
         let pauses = [(0, 0), (10, 0), (86_400, 0), (10, 1), (86_400, 1)].map(pause);
-        assert_eq!(pauses, [1, 6, 30, 6, 90].map(Duration::from_secs));
+        assert_eq!(pauses, [1, 6, 30, 26, 50].map(Duration::from_secs));
     }
 }
