@@ -11,9 +11,13 @@ use diesel::{
     sql_types::{BigInt, Double, Nullable, Unsigned},
 };
 
-use super::{Statement, backend::NamedLockBackend, no_static_query_id, push_name};
+use super::{Statement, backend::NamedLockBackend, no_static_query_id, push_name, several::MAX_BATCH};
 use crate::{
-    name::{LockName, family::FamilyKind, slots::Slots},
+    name::{
+        LockName,
+        family::{FamilyKind, MAX_SLOTS},
+        slots::Slots,
+    },
     session::ConnectionId,
 };
 
@@ -179,6 +183,16 @@ pub(crate) struct TakeSlot<'a> {
     pub(crate) is_last: bool,
 }
 
+impl TakeSlot<'_> {
+    /// Returns the slot of each attempt. As in [`Enter`], the last slot is repeated to fill one of three sizes, so that
+    /// a connection caches only a few variants of the statement.
+    fn attempts(&self) -> impl Iterator<Item = usize> {
+        let count = self.candidates.len();
+        let size = [4, 16].into_iter().find(|&size| count <= size).unwrap_or(MAX_SLOTS as usize);
+        (0..size).map(move |attempt| self.candidates[attempt.min(count - 1)])
+    }
+}
+
 impl<DB: NamedLockBackend> QueryFragment<DB> for TakeSlot<'_> {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         out.push_sql("CAST(ELT(2 - GET_LOCK(");
@@ -190,7 +204,7 @@ impl<DB: NamedLockBackend> QueryFragment<DB> for TakeSlot<'_> {
         out.push_sql(", CASE WHEN SLEEP((1 /*M! - 1 */) * ");
         DB::bind::<Double, _>(&mut out, &self.pause)?;
         out.push_sql(") THEN NULL");
-        push_attempts(&mut out, self.slots, self.candidates.iter().copied(), self.is_last)?;
+        push_attempts(&mut out, self.slots, self.attempts(), self.is_last)?;
         out.push_sql(") AS SIGNED), CONNECTION_ID()");
         Ok(())
     }
@@ -209,7 +223,7 @@ impl Statement for TakeSlot<'_> {
     }
 
     fn read(&self, (response, session): Self::Row) -> Self::Response {
-        (read(response, |attempt| self.candidates.get(attempt).copied()), ConnectionId::from(session))
+        (read(response, |attempt| self.attempts().nth(attempt)), ConnectionId::from(session))
     }
 }
 
@@ -319,6 +333,12 @@ impl Statement for CountHeld<'_> {
     type Row = (i64, u64);
     /// The number of locks that the session holds, and the value of `CONNECTION_ID()`.
     type Response = (usize, ConnectionId);
+
+    /// Each number of names is a separate statement, which takes memory on the server. So only the small numbers are
+    /// cached, and that of an exclusive section's slots with their turnstile.
+    fn is_cached(&self) -> bool {
+        self.names.len() <= MAX_BATCH || self.names.len() == MAX_SLOTS as usize + 1
+    }
 
     fn read(&self, (count, session): Self::Row) -> Self::Response {
         (usize::try_from(count).unwrap_or_default(), ConnectionId::from(session))
