@@ -3,12 +3,13 @@
 use std::{
     fmt,
     future::Future,
+    panic::resume_unwind,
     pin::{Pin, pin},
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use tokio::time::timeout;
+use tokio::{sync::Semaphore, time::timeout};
 
 use super::{
     CampaignError, StepDown,
@@ -35,6 +36,9 @@ use crate::{
     section::{outcome::Section, queries::describe_holder, tracker::LockTracker},
     session::{ConnectionId, SessionInfo},
 };
+
+/// How many calls of `connect` may continue after their campaign has stopped waiting for them.
+const MAX_BACKGROUND_LOGINS: usize = 16;
 
 type Connect<C> = dyn Fn() -> Pin<Box<dyn Future<Output = Result<C, BoxError>> + Send>> + Send + Sync;
 
@@ -77,11 +81,14 @@ type Connect<C> = dyn Fn() -> Pin<Box<dyn Future<Output = Result<C, BoxError>> +
 pub struct LeaderElection<C> {
     election: Election,
     connect: Box<Connect<C>>,
+    background_logins: Arc<Semaphore>,
 }
 
 impl<C: AnyOwnedConnection> LeaderElection<C> {
     /// Creates a candidate. Each attempt to become the leader calls `connect` for a new connection. After a successful
     /// attempt, the leader keeps that connection for as long as it leads.
+    ///
+    /// The future that `connect` returns is spawned as a task, so that a login can finish even if the campaign has ended.
     ///
     /// # Errors
     ///
@@ -98,7 +105,12 @@ impl<C: AnyOwnedConnection> LeaderElection<C> {
             let connected = connect();
             Box::pin(async move { connected.await.map_err(Into::into) })
         };
-        Ok(Self { election: Election::new(NamedLock::new(name)?.into()), connect: Box::new(connect) })
+        let background_logins = Arc::new(Semaphore::new(MAX_BACKGROUND_LOGINS));
+        Ok(Self {
+            election: Election::new(NamedLock::new(name)?.into()),
+            connect: Box::new(connect),
+            background_logins,
+        })
     }
 
     /// Sets how long an unreachable leader keeps other candidates from leading. Defaults to 15 seconds. See the
@@ -224,7 +236,17 @@ impl<C: AnyOwnedConnection> Candidate<C> for LeaderElection<C> {
     type Leadership = Leadership<C>;
 
     async fn connect(&self) -> Result<C, CampaignError> {
-        let conn = timeout(STEP_TIMEOUT, (self.connect)()).await.map_err(|_| no_response(STEP_TIMEOUT))?;
+        let login = (self.connect)();
+        let login = async {
+            // A server blocks a host that abandons too many logins, as candidates would while the server is frozen. So
+            // let the login continue in a task if this future is dropped, unless too many such tasks are waiting.
+            let Ok(permit) = self.background_logins.clone().try_acquire_owned() else { return login.await };
+            match tokio::spawn(async move { (login.await, permit).0 }).await {
+                Ok(connected) => connected,
+                Err(error) => Err(error.try_into_panic().map_or_else(Into::into, |panic| resume_unwind(panic))),
+            }
+        };
+        let conn = timeout(STEP_TIMEOUT, login).await.map_err(|_| no_response(STEP_TIMEOUT))?;
         conn.map_err(CampaignError::NoConnection)
     }
 

@@ -3,7 +3,7 @@
 use std::{
     assert_matches,
     sync::{
-        Mutex,
+        Arc, Mutex,
         atomic::{AtomicU32, Ordering},
     },
     time::Duration,
@@ -24,7 +24,11 @@ use testkit::{
     nonblocking::{connect, id, until},
     round_trips::statement_counter,
 };
-use tokio::{runtime::Runtime, sync::mpsc, time::timeout};
+use tokio::{
+    runtime::Runtime,
+    sync::{Semaphore, mpsc},
+    time::timeout,
+};
 
 use crate::fixture::{FAILED_ATTEMPTS, LIMIT, LIMIT_IF_KILLED};
 
@@ -181,4 +185,29 @@ fn a_leader_that_continues_after_a_loss_is_logged_whether_it_resigns_or_is_dropp
             "{entries:?}"
         );
     }
+}
+
+/// A server blocks a host, and so the whole application, after 100 abandoned logins in a row.
+#[tokio::test]
+async fn a_campaign_that_ends_during_a_login_lets_a_limited_number_of_logins_finish() {
+    let (gate, finished) = (Arc::new(Semaphore::new(0)), Arc::new(AtomicU32::new(0)));
+    let shared = (gate.clone(), finished.clone());
+    let slow_connect = move || {
+        let (gate, finished) = shared.clone();
+        async move {
+            let _ = gate.acquire().await;
+            let conn = connect().await;
+            finished.fetch_add(1, Ordering::SeqCst);
+            ConnectionResult::Ok(conn)
+        }
+    };
+    let election = LeaderElection::new(unique_name("late"), slow_connect).unwrap();
+    for _ in 0..20 {
+        assert!(timeout(Duration::from_millis(1), election.campaign(AMPLE_TIME)).await.is_err());
+    }
+    // This test and the election have one reference each, and each login in progress has another.
+    assert_eq!(Arc::strong_count(&gate), 2 + 16);
+    gate.close();
+    until("the logins to finish", || finished.load(Ordering::SeqCst) == 16).await;
+    election.campaign(AMPLE_TIME).await.unwrap().resign().await.unwrap();
 }
