@@ -3,6 +3,10 @@
 //! Such an error must no longer count as transient, because a retry would run the outer closure again. The outer
 //! section can't change the error, which may be wrapped in any type of the application. So a transient error keeps a
 //! weak reference to the closure that was running when it was created.
+//!
+//! Sections, pools and jobs pass their connection to the closure through `ActiveSection::call`, which uses this module.
+//! So do the functions that run a transaction or pings around a closure. `tests/quorum/closures.rs` finds every public
+//! method that takes a closure, and fails until the method is tested.
 
 use std::{
     cell::Cell,
@@ -33,13 +37,13 @@ fn replace_running(closure: Option<Closure>) -> Option<Closure> {
     ManuallyDrop::into_inner(RUNNING.replace(ManuallyDrop::new(closure)))
 }
 
-/// Calls the application's closure of a section.
+/// Calls the application's closure.
 #[cfg(feature = "blocking")]
 pub(crate) fn call<T>(work: impl FnOnce() -> T) -> T {
     Closure::default().enter(work)
 }
 
-/// Polls the future of the application's closure of a section.
+/// Polls the future of the application's closure.
 #[cfg(feature = "async")]
 pub(crate) fn poll<F: Future>(mut work: std::pin::Pin<&mut F>) -> impl Future<Output = F::Output> {
     let mut closure = Closure::default();

@@ -27,7 +27,6 @@ use crate::{
         watch::Watch,
     },
     name::{LockName, names::Names},
-    nesting,
     section::acquire::Request,
 };
 
@@ -295,7 +294,7 @@ impl SingletonJob {
         work: impl FnOnce(&mut P::Outer, JobRun) -> Result<T, E>,
     ) -> Result<JobOutcome<T>, E> {
         if !self.has_ledger() {
-            return nesting::call(|| work(active.outer(), UNRECORDED)).map(JobOutcome::Ran);
+            return active.call(|conn| work(conn, UNRECORDED)).map(JobOutcome::Ran);
         }
         let started = match start(self, active.conn(), autocommits) {
             Ok(started) => started,

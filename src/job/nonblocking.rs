@@ -23,7 +23,6 @@ use crate::{
         watch::Watch,
     },
     name::{LockName, names::Names},
-    nesting,
     section::{acquire::Request, outcome::Section},
 };
 
@@ -476,7 +475,8 @@ where
     for<'r> F: AsyncJobWork<&'r mut P::Outer, Result<T, E>, Future: Send> + Send,
 {
     if !job.has_ledger() {
-        return nesting::poll(pin!(work(active.outer(), UNRECORDED))).await.map(JobOutcome::Ran);
+        let worked = active.call(|conn| work(conn, UNRECORDED)).await;
+        return worked.unwrap_or_else(|panic| resume_unwind(panic)).map(JobOutcome::Ran);
     }
     let started = match start(job, active.conn(), autocommits).await {
         Ok(started) => started,
@@ -485,7 +485,7 @@ where
     let (conn, tracker) = active.conn_and_tracker();
     job.begin_work::<Nonblocking, _>(conn, tracker, &started).await?;
     let mut inner = active.inside();
-    let worked = catch_panic(async { nesting::poll(pin!(work(inner.outer(), started.run.clone()))).await }).await;
+    let worked = inner.call(|conn| work(conn, started.run.clone())).await;
     let Section { value, waited, held, error } = inner.finish(worked).await.section;
     let (conn, tracker) = active.conn_and_tracker();
     match value {

@@ -121,7 +121,7 @@ where
         // Use a scope guard to detect a panic in `work`. `thread::panicking` would not do, because it is also true if a
         // destructor calls this method during an earlier panic.
         let mut lent = scopeguard::guard(lent, |lent| take_back(attempt, lent, true));
-        let value = work(&home, &mut lent.1);
+        let value = nesting::call(|| work(&home, &mut lent.1));
         let lent = ScopeGuard::into_inner(lent);
         take_back(&mut self.attempt, lent, false);
         value
@@ -137,7 +137,7 @@ where
         E: From<QuorumError>,
     {
         let work = |_: &str, guard: &mut NodeGuard<M>| {
-            let result = nesting::call(|| work(guard));
+            let result = work(guard);
             guard.active_mut().note_result(&result);
             result
         };

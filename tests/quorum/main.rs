@@ -2,6 +2,8 @@
 //! The terms (node, member, home, worker, probe) are defined in `src/quorum/mod.rs`.
 
 mod checkouts;
+#[cfg(all(feature = "bb8", feature = "job"))]
+mod closures;
 mod clusters;
 mod costs;
 mod fixture;

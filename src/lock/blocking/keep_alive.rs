@@ -22,6 +22,7 @@ use crate::{
     error::{NamedLockError, guard::KeepAliveError},
     lock::watch::{Watch, watch_guard},
     name::{LockName, names::Names},
+    nesting,
     section::kill::kill_own,
     session::ConnectionId,
 };
@@ -285,7 +286,7 @@ where
             // If the first ping hung while `compute` runs, the watch could never report that the limit has passed.
             let _ = pinged_receiver.recv();
         }
-        let value = compute(watch);
+        let value = nesting::call(|| compute(watch));
         drop(done_sender);
         pings.join().unwrap_or_else(|panic| panic::resume_unwind(panic));
         value

@@ -113,8 +113,13 @@ fn guard<P: BlockingAccess>(conn: P, tracker: LockTracker) -> Guarded<P> {
 }
 
 impl<P: BlockingAccess> ActiveSection<P> {
+    /// Calls the application's closure, and keeps the locks.
+    pub(crate) fn call<T>(&mut self, work: impl FnOnce(&mut P::Outer) -> T) -> T {
+        nesting::call(|| work(self.guarded.0.outer()))
+    }
+
     pub(crate) fn run<T>(mut self, work: impl FnOnce(&mut P::Outer) -> T) -> Section<T> {
-        let value = nesting::call(|| work(self.outer()));
+        let value = self.call(work);
         self.finish(value).1
     }
 
@@ -122,7 +127,7 @@ impl<P: BlockingAccess> ActiveSection<P> {
         mut self,
         work: impl FnOnce(&mut P::Outer) -> Result<T, E>,
     ) -> Section<Result<T, E>> {
-        let result = nesting::call(|| work(self.outer()));
+        let result = self.call(work);
         self.note_result(&result);
         self.is_error_returned = result.is_ok();
         self.finish(result).1
@@ -195,10 +200,6 @@ impl<P: BlockingAccess> ActiveSection<P> {
     pub(crate) fn conn_and_tracker(&mut self) -> (&mut P::Target, &mut LockTracker) {
         let (conn, tracker) = &mut *self.guarded;
         (conn.connection(), tracker)
-    }
-
-    pub(crate) fn outer(&mut self) -> &mut P::Outer {
-        self.guarded.0.outer()
     }
 
     pub(crate) fn locks(&self) -> &Names {

@@ -11,6 +11,7 @@ use crate::{
     },
     error::NamedLockError,
     name::LockName,
+    nesting,
     section::{
         ignored_errors::{has_aborted, watch},
         queries::{roll_back_after_failed_commit, roll_back_raw_sql},
@@ -43,7 +44,7 @@ where
     let (mut error, mut was_healthy) = (None, false);
     let work = |conn: &mut C| {
         let earlier = watch::<Blocking, C>(conn);
-        let mut value = work(conn);
+        let mut value = nesting::call(|| work(conn));
         if value.is_ok() && ready(has_aborted::<Blocking, C>(conn, earlier)) {
             value = Err(Error::from(NamedLockError::TransactionAborted { name: name.clone() }).into());
         }

@@ -30,6 +30,7 @@ use crate::{
         watch::{Watch, watch_guard},
     },
     name::{LockName, names::Names},
+    nesting,
     section::kill::kill_own,
     session::ConnectionId,
 };
@@ -224,7 +225,7 @@ where
 {
     let computed = Notify::new();
     let mut pings = pin!(ping_until(watch, conn, interval, &computed));
-    let mut compute = pin!(catch_panic(compute));
+    let mut compute = pin!(catch_panic(async { nesting::poll(pin!(compute)).await }));
     let value = poll_fn(|cx| {
         let _ = pings.as_mut().poll(cx);
         compute.as_mut().poll(cx)

@@ -2,6 +2,7 @@
 //! or the future is dropped.
 
 use std::{
+    any::Any,
     panic::resume_unwind,
     pin::pin,
     time::{Duration, Instant},
@@ -102,6 +103,18 @@ impl<P: AsyncAccess> AcquireFailure<P> {
 }
 
 impl<P: AsyncAccess> ActiveSection<P> {
+    /// Runs the application's closure, and keeps the locks. Returns the closure's panic as an error.
+    pub(crate) fn call<'a, F, Work>(
+        &'a mut self,
+        work: F,
+    ) -> impl Future<Output = Result<Work::Output, Box<dyn Any + Send>>>
+    where
+        F: FnOnce(&'a mut P::Outer) -> Work + Send + 'a,
+        Work: Future + Send + 'a,
+    {
+        catch_panic(async { nesting::poll(pin!(work(self.armed.parts().0.conn.outer()))).await })
+    }
+
     /// Runs `work` and then releases the locks. If `work` panics, the panic is resumed after the release.
     ///
     /// Given the value of `work`, `is_error_returned` tells whether the caller will receive the section's error.
@@ -110,8 +123,7 @@ impl<P: AsyncAccess> ActiveSection<P> {
         T: Send,
         for<'r> F: AsyncFnOnce(&'r mut P::Outer) -> T + AsyncWork<&'r mut P::Outer, T, Future: Send> + Send,
     {
-        let outcome =
-            self.idle_scope().run(pin!(catch_panic(async { nesting::poll(pin!(work(self.outer()))).await }))).await;
+        let outcome = self.idle_scope().run(pin!(self.call(work))).await;
         self.is_error_returned = outcome.as_ref().is_ok_and(is_error_returned);
         match outcome {
             Ok(value) => self.finish(value).await.section,
@@ -144,10 +156,6 @@ impl<P: AsyncAccess> ActiveSection<P> {
     pub(crate) fn conn_and_tracker(&mut self) -> (&mut P::Target, &mut LockTracker) {
         let (conn, tracker) = self.armed.parts();
         (conn.conn.connection(), tracker)
-    }
-
-    pub(crate) fn outer(&mut self) -> &mut P::Outer {
-        self.armed.parts().0.conn.outer()
     }
 
     /// Returns the `IdleScope` in which to run futures that use this section's connection. Inside that scope, the time

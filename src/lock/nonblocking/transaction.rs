@@ -15,6 +15,7 @@ use crate::{
     driver::{connection::nonblocking::AnyConnection, nonblocking::Nonblocking, status::TransactionStatus},
     error::NamedLockError,
     name::LockName,
+    nesting,
     section::{
         after_panic::Enclosing,
         ignored_errors::{has_aborted, watch},
@@ -89,7 +90,8 @@ where
     Nonblocking::depth(conn)?;
     C::TransactionManager::begin_transaction(conn).await?;
     let earlier = watch::<Nonblocking, C>(conn);
-    match work(&mut *conn).await {
+    let result = nesting::poll(pin!(work(&mut *conn))).await;
+    match result {
         Ok(_) if has_aborted::<Nonblocking, C>(conn, earlier).await => {
             roll_back(conn).await?;
             Err(Error::from(NamedLockError::TransactionAborted { name: name.clone() }).into())

@@ -15,7 +15,7 @@ use crate::{
     error::NamedLockError,
     lock::{NamedLock, blocking::section, owned::Owned},
     name::LockName,
-    nesting::{self, Origin},
+    nesting::Origin,
     pool::protocol::{HandOffCount, WaitTimes, after_checkout, checkout_limit, timed_out_in_queue},
     queue::line::{NoTurn, Queue},
     section::{acquire::Request, outcome::Section, replacement::needs_other_connection},
@@ -50,7 +50,7 @@ where
         work: impl FnOnce(&mut PooledConnection<M>) -> Result<T, E>,
     ) -> Result<Section<Result<T, E>>, NamedLockError> {
         let (options, names) = (self.options, self.lock.names());
-        let (mut pooled, result) = self.enter(true)?.run(|active| nesting::call(|| work(active.conn())));
+        let (mut pooled, result) = self.enter(true)?.run(|active| active.call(work));
         pooled.active.note_result(&result);
         let may_defer_proof = result.is_ok();
         Ok(pooled.release_or_hand_off(options, names, result, may_defer_proof))
@@ -63,7 +63,7 @@ where
         work: impl FnOnce(&mut PooledConnection<M>) -> T,
     ) -> Result<Section<T>, NamedLockError> {
         let (options, names) = (self.options, self.lock.names());
-        let (pooled, value) = self.enter(true)?.run(|active| nesting::call(|| work(active.conn())));
+        let (pooled, value) = self.enter(true)?.run(|active| active.call(work));
         Ok(pooled.release_or_hand_off(options, names, value, false))
     }
 

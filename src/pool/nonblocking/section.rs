@@ -32,7 +32,6 @@ use crate::{
         owned::Owned,
     },
     name::LockName,
-    nesting,
     pool::protocol::{HandOffCount, HandOffs, WaitTimes, after_checkout, checkout_limit, timed_out_in_queue},
     queue::tasks,
     section::{acquire::Request, outcome::Section},
@@ -62,8 +61,7 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledSection<P, DB> {
         let (shared, lock) = (self.shared.clone(), self.lock.clone());
         let mut pooled = self.enter().await?;
         let scope = pooled.active.idle_scope();
-        let outcome =
-            scope.run(pin!(catch_panic(async { nesting::poll(pin!(work(pooled.active.conn()))).await }))).await;
+        let outcome = scope.run(pin!(pooled.active.call(work))).await;
         Ok(release_or_hand_off(&shared.hand_offs, lock.names(), pooled, outcome).await)
     }
 
