@@ -35,7 +35,7 @@ pub(crate) struct AbortCounts {
 impl AbortCounts {
     pub(super) fn record_statement(&mut self, class: Class) {
         self.locking_reads += u64::from(class == Class::LockingRead);
-        self.possible_commits += u64::from(class == Class::Other);
+        self.possible_commits += u64::from(class >= Class::Other);
     }
 
     pub(super) fn record_failure(&mut self, error: &Error, is_applications: bool) {

@@ -15,6 +15,10 @@ pub(crate) struct History {
     pub(crate) first_refusal: Option<Instant>,
     /// The names that the application gave to running sections, each with the locks that the section holds instead.
     pub(crate) aliases: Vec<(LockName, Names)>,
+    /// How many sections are running.
+    pub(crate) sections: u32,
+    /// Counts the application's statements that may have set `autocommit`, but only while a section is running.
+    pub(crate) autocommit_changes: u64,
     /// How many of the running sections don't allow a read-only server.
     pub(crate) sections_on_primary: u32,
 }

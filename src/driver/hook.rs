@@ -92,7 +92,7 @@ pub(super) struct Hook {
 
 impl Hook {
     fn record(&mut self, event: &InstrumentationEvent<'_>) {
-        let History { transactions, aborts, .. } = &mut self.history;
+        let History { transactions, aborts, sections, autocommit_changes, .. } = &mut self.history;
         match *event {
             InstrumentationEvent::StartQuery { query, .. } => {
                 self.sender = mem::take(&mut self.next_sender);
@@ -102,6 +102,9 @@ impl Hook {
                 transactions.record_statement(self.sender != Sender::Application, || *class);
                 if is_counted {
                     aborts.record_statement(*class);
+                }
+                if *sections > 0 && self.sender == Sender::Application && *class == Class::MaySetAutocommit {
+                    *autocommit_changes += 1;
                 }
             }
             InstrumentationEvent::BeginTransaction { .. } => self.next_sender = Sender::TransactionManager,
@@ -132,7 +135,7 @@ fn classify_query(query: &dyn Display, finds_locks: bool) -> Class {
         }
     }
 
-    let mut piece = FirstPiece(Class::Other, finds_locks);
+    let mut piece = FirstPiece(Class::MaySetAutocommit, finds_locks);
     let _ = write!(piece, "{query}");
     piece.0
 }

@@ -442,7 +442,9 @@ where
     }
     // Have the release roll back any transaction that Diesel doesn't know about. Such a transaction can be left open if
     // recording the outcome has failed.
-    active.tracker().set_rolls_back_raw(job.has_ledger() && !matches!(ran, Ok(Ok(_))));
+    let has_failed = !matches!(ran, Ok(Ok(_)));
+    active.tracker().set_rolls_back_raw(job.has_ledger() && has_failed);
+    active.tracker().note_failure(has_failed);
     let Section { value, waited, held, error } = active.finish(ran).await.section;
     job.final_outcome(Section { value: value.unwrap_or_else(|panic| resume_unwind(panic)), waited, held, error })
 }

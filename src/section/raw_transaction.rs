@@ -1,5 +1,6 @@
 //! What a section does about a [raw transaction](crate::driver::open_transaction): it refuses to begin inside one, and
-//! rolls back one that its closure leaves open.
+//! rolls back one that its closure leaves open. After a failure, it also switches autocommit on again, because the
+//! writes of the connection's next user would otherwise begin a raw transaction that nobody commits.
 
 use diesel::result::QueryResult;
 
@@ -57,6 +58,26 @@ impl LockTracker {
         }
         // The closure may have switched autocommit off.
         is_open::<D, C>(conn, SessionState { autocommit: false, ..start }).await != Ok(false)
+    }
+
+    /// Switches autocommit on again if a closure has switched it off, and kills the session if that fails. `may_be_set`
+    /// is the result of [`may_have_set_autocommit`](Self::may_have_set_autocommit).
+    ///
+    /// After a success, the setting is kept if the application still has the connection, because it may rely on that.
+    pub(super) async fn restore_autocommit<D: Driver<C>, C>(&mut self, conn: &mut C, may_be_set: Option<bool>) {
+        let was_on = self.checked_start.is_some_and(|start| start.autocommit) && self.outer_depth == 0;
+        // Without our hook, only a failure is worth a query.
+        let is_wanted = self.has_failed || self.gives_up_connection && may_be_set.is_some();
+        if !was_on || !is_wanted || may_be_set == Some(false) || self.killed {
+            return;
+        }
+        let is_on = match read_state::<D, C>(conn).await {
+            Ok(state) => state.autocommit || self.roll_back_raw::<D, C>(conn).await.is_ok(),
+            Err(_) => false,
+        };
+        if !is_on {
+            self.kill::<D, C>(conn).await;
+        }
     }
 
     /// Rolls back a raw transaction, and keeps `autocommit = 0` from beginning another one for the connection's next

@@ -37,6 +37,7 @@ impl LockTracker {
     /// Returns an error if a lock was lost or a transaction was left open. Even then, either nothing is held afterwards
     /// or the session was killed.
     pub(crate) async fn release<D: Driver<C>, C>(&mut self, conn: &mut C) -> Result<(), NamedLockError> {
+        let may_have_set_autocommit = self.may_have_set_autocommit::<D, C>(conn);
         self.unregister::<D, C>(conn);
         // A job's transaction is still open here only if the application's hook has panicked.
         #[cfg(feature = "job")]
@@ -61,6 +62,11 @@ impl LockTracker {
             };
             self.held = self.held.min(last);
             released = released.and(result);
+        }
+        // The rollback of a raw transaction has already restored the setting, but that of Diesel's transaction has not.
+        self.note_failure(matches!(rolled_back, Err(NamedLockError::TransactionLeftOpen { depth: Some(1..), .. })));
+        if !matches!(released, Err(NamedLockError::ConnectionSwapped { .. })) {
+            self.restore_autocommit::<D, C>(conn, may_have_set_autocommit).await;
         }
         let rolled_back = if self.found_raw_transaction { Err(self.left_open(Some(0))) } else { rolled_back };
         match (rolled_back, released) {

@@ -62,6 +62,11 @@ pub(crate) struct LockTracker {
     pub(super) found_raw_transaction: bool,
     /// Whether the release asks for a raw transaction and rolls it back, even in a session that is not checked.
     pub(super) rolls_back_raw: bool,
+    /// Whether the application's closure has returned an error or has panicked.
+    pub(super) has_failed: bool,
+    /// Whether the application can't use the connection after the release, because a pool gets it back or it is
+    /// dropped.
+    pub(super) gives_up_connection: bool,
     /// The transaction that a job has begun for its closure, until the job ends it.
     #[cfg(feature = "job")]
     pub(super) transaction: Option<super::shared_transaction::SharedTransaction>,
@@ -93,6 +98,8 @@ impl LockTracker {
             is_transaction_resolved: false,
             found_raw_transaction: false,
             rolls_back_raw: false,
+            has_failed: false,
+            gives_up_connection: false,
             #[cfg(feature = "job")]
             transaction: None,
             abort: AssertUnwindSafe(None),
@@ -144,6 +151,17 @@ impl LockTracker {
 
     pub(crate) fn set_killed(&mut self) {
         self.killed = true;
+    }
+
+    /// Records whether a closure has returned an error or has panicked. A later success does not undo that.
+    pub(crate) fn note_failure(&mut self, has_failed: bool) {
+        self.has_failed |= has_failed;
+    }
+
+    /// Records that the application can't use the connection after the release.
+    #[cfg(feature = "blocking")]
+    pub(crate) fn give_up_connection(&mut self) {
+        self.gives_up_connection = true;
     }
 
     /// Sets whether the release asks for a raw transaction and rolls it back, even in a session that is not checked.

@@ -16,14 +16,24 @@ pub(crate) enum Class {
     Setting,
     /// Any other statement, which may begin or end a transaction.
     Other,
+    /// Like `Other`, but it may also set `autocommit`, itself or through other SQL that it runs.
+    MaySetAutocommit,
 }
 
 /// The words that may make a `SET` commit, as in `SET STATEMENT … FOR` or `SET RESOURCE GROUP`.
 const COMMITTING_SETS: [&str; 5] = ["AUTOCOMMIT", "PASSWORD", "RESOURCE", "ROLE", "STATEMENT"];
 
+/// The words of SQL that may set `autocommit`. `END` stands for MariaDB's compound statements, which in Oracle mode
+/// call a procedure without `CALL`. Triggers and stored functions can't set the variable.
+const MAY_SET_AUTOCOMMIT: [&str; 5] = ["AUTOCOMMIT", "CALL", "END", "EXECUTE", UNREADABLE];
+
 /// Returns the class of `sql`. A locking read is recognised only with `finds_locks`, because that takes a scan of the
 /// whole statement. It is not recognised in a batch, because the drivers report every error of a batch.
 pub(crate) fn classify(sql: &str, finds_locks: bool) -> Class {
+    let other = || match tokens(sql).any(|token| is(token.trim_matches(['`', '"']), &MAY_SET_AUTOCOMMIT)) {
+        true => Class::MaySetAutocommit,
+        false => Class::Other,
+    };
     let is_batch = sql.trim_ascii_end().trim_end_matches(';').contains(';');
     // `current` is the class of the statement that is being read, or `None` before its first word.
     let (mut all, mut current) = (Class::Rows, None);
@@ -38,10 +48,10 @@ pub(crate) fn classify(sql: &str, finds_locks: bool) -> Class {
                 Some(Class::Rows)
             }
             None if is(token, &["SET", "SAVEPOINT", "RELEASE"]) => Some(Class::Setting),
-            None => return Class::Other,
+            None => return other(),
             // The rest of the text is unknown, so it may have more statements or a locking clause.
-            Some(class) if token == UNREADABLE && (is_batch || class == Class::Setting) => return Class::Other,
-            Some(Class::Setting) if is(token.trim_matches(['`', '"']), &COMMITTING_SETS) => return Class::Other,
+            Some(class) if token == UNREADABLE && (is_batch || class == Class::Setting) => return other(),
+            Some(Class::Setting) if is(token.trim_matches(['`', '"']), &COMMITTING_SETS) => return other(),
             Some(Class::Rows) if !is_batch && is(token, &["FOR", "LOCK", "RETURNING", UNREADABLE]) => {
                 Some(Class::LockingRead)
             }

@@ -34,14 +34,12 @@ const SETTINGS: [&str; 4] =
     ["SET @n = 1", "SET completion_type = CHAIN", "SAVEPOINT own; DO 1; RELEASE SAVEPOINT own", "SET NAMES utf8mb4"];
 
 /// Each of these ends an open transaction in a session without autocommit.
-const ENDING: [&str; 13] = [
-    "BEGIN",
-    "COMMIT",
-    "ROLLBACK",
+const ENDING: [&str; 6] = ["BEGIN", "COMMIT", "ROLLBACK", "TRUNCATE t", "CHECK TABLE t", "SELECT 1; COMMIT"];
+
+/// These end a transaction too, and their text does not rule out that they set `autocommit`.
+const MAY_SET_AUTOCOMMIT: [&str; 8] = [
     "CALL commits()",
-    "TRUNCATE t",
-    "CHECK TABLE t",
-    "SELECT 1; COMMIT",
+    "COMMIT; CALL commits()",
     r"SELECT 'it\'s'; COMMIT",
     "/*! COMMIT */",
     "EXECUTE s",
@@ -50,11 +48,8 @@ const ENDING: [&str; 13] = [
     "SET @n = 1 /*!, autocommit = 1 */",
 ];
 
-const ENDING_ON_MARIADB: [&str; 2] =
-    ["SET STATEMENT max_statement_time = 0 FOR TRUNCATE t", "BEGIN NOT ATOMIC COMMIT; END"];
-
 #[test]
-fn only_sql_of_the_most_cautious_class_ends_a_transaction() {
+fn only_sql_of_the_two_most_cautious_classes_ends_a_transaction() {
     let database = database();
     let setup = "CREATE TABLE t (n INT) ENGINE = InnoDB; CREATE PROCEDURE commits() COMMIT";
     database.connect().batch_execute(setup).unwrap();
@@ -66,16 +61,17 @@ fn only_sql_of_the_most_cautious_class_ends_a_transaction() {
         conn.batch_execute("ROLLBACK").unwrap();
         has_ended
     };
-    let (returning, ending): (&[_], &[_]) =
-        if is_mysql() { (&[], &[]) } else { (&["DELETE FROM t RETURNING n"], &ENDING_ON_MARIADB) };
+    let and_on_mariadb =
+        |both: &[&'static str], sql| both.iter().copied().chain((!is_mysql()).then_some(sql)).collect();
     for (class, statements) in [
-        (Class::Rows, &ROWS[..]),
-        (Class::LockingRead, &[&LOCKING_READS, returning].concat()),
-        (Class::Setting, &SETTINGS),
-        (Class::Other, &[&ENDING, ending].concat()),
+        (Class::Rows, ROWS.to_vec()),
+        (Class::LockingRead, and_on_mariadb(&LOCKING_READS, "DELETE FROM t RETURNING n")),
+        (Class::Setting, SETTINGS.to_vec()),
+        (Class::Other, and_on_mariadb(&ENDING, "SET STATEMENT max_statement_time = 0 FOR TRUNCATE t")),
+        (Class::MaySetAutocommit, and_on_mariadb(&MAY_SET_AUTOCOMMIT, "BEGIN NOT ATOMIC COMMIT; END")),
     ] {
         for sql in statements {
-            assert_eq!((classify(sql, true), ends_transaction(sql)), (class, class == Class::Other), "{sql}");
+            assert_eq!((classify(sql, true), ends_transaction(sql)), (class, class >= Class::Other), "{sql}");
             assert_eq!(classify(sql, false), if class == Class::LockingRead { Class::Rows } else { class }, "{sql}");
         }
     }

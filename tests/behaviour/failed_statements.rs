@@ -399,8 +399,9 @@ fn an_application_hook_is_kept_and_makes_every_error_clear_the_cache() {
             assert_eq!(SEEN_FAILURES.take(), 1);
             assert_eq!(lock.run(&mut conn, succeeding_query), Ok(1.0));
             let fail = |conn: &mut DbConnection| assert_eq!(lock.run(conn, |_| Err::<(), _>(NotFound)), Err(NotFound));
-            // On MySQL, such a connection is also tested for a raw transaction before and after the closure.
-            assert_eq!(round_trips_of(&mut conn, fail), (2 + 2 + 2 * i64::from(is_mysql()), 1));
+            // On MySQL, such a connection is also tested for a raw transaction before and after the closure. On
+            // both servers, one more query shows whether the closure has switched autocommit off.
+            assert_eq!(round_trips_of(&mut conn, fail), (2 + 2 + 1 + 2 * i64::from(is_mysql()), 2));
         }
     });
 }

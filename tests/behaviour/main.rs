@@ -2,6 +2,7 @@
 //! `TEST_SERVER=mysql`, or set `DATABASE_URL` to use a running one.
 
 mod aborted_transactions;
+mod autocommit;
 mod classes;
 mod clean_sessions;
 mod clean_sessions_autocommit;

@@ -2,6 +2,8 @@
 //! (the default) or `TEST_SERVER=mysql`.
 
 mod aborted_transactions;
+#[cfg(all(feature = "bb8", feature = "job"))]
+mod autocommit;
 mod cancelled_calls;
 #[cfg(feature = "migrations")]
 mod character_sets;

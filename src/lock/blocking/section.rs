@@ -136,6 +136,7 @@ impl<P: BlockingAccess> ActiveSection<P> {
     /// Releases the locks like `finish`, on behalf of a destructor, which can't return an error.
     pub(crate) fn finish_on_drop(mut self) {
         self.is_error_returned = false;
+        self.tracker().give_up_connection();
         let _ = self.finish(());
     }
 
@@ -147,9 +148,11 @@ impl<P: BlockingAccess> ActiveSection<P> {
     ) -> Result<T, E> {
         self.clear_cache_if_failed();
         let name = self.locks().first().clone();
-        let conn = self.conn();
+        let (conn, tracker) = &mut *self.guarded;
+        let conn = conn.connection();
         let enclosing = Enclosing::of::<Blocking, _>(conn);
         let result = catch_unwind(AssertUnwindSafe(|| transaction(conn, &name, false, work))).unwrap_or_else(|panic| {
+            tracker.note_failure(true);
             ready(enclosing.roll_back_to::<Blocking, _>(conn));
             resume_unwind(panic)
         });
@@ -162,6 +165,7 @@ impl<P: BlockingAccess> ActiveSection<P> {
     /// crate can't observe failed statements, so an `Err` is the only sign that a statement may have failed.
     pub(crate) fn note_result<T, E>(&mut self, result: &Result<T, E>) {
         self.returned_error = result.is_err();
+        self.tracker().note_failure(result.is_err());
     }
 
     /// Clears Diesel's statement cache if a statement may have failed. A failed statement that stays in the cache could
@@ -325,6 +329,7 @@ pub(crate) fn release_kept<C: AnyConnection>(conn: &mut C, tracker: LockTracker)
 /// Releases the locks during a panic, and returns whether they were held until the release. A second panic must not
 /// escape from this function, so if the application's `Instrumentation` hook panics, the session is killed instead.
 fn release_unwinding<C: AnyConnection>(conn: &mut C, mut tracker: LockTracker) -> bool {
+    tracker.note_failure(true);
     let release = || {
         let released = ready(tracker.release::<Blocking, C>(conn));
         if let Err(error) = &released {

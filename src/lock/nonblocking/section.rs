@@ -125,6 +125,7 @@ impl<P: AsyncAccess> ActiveSection<P> {
     {
         let outcome = self.idle_scope().run(pin!(self.call(work))).await;
         self.is_error_returned = outcome.as_ref().is_ok_and(is_error_returned);
+        self.armed.parts().1.note_failure(!self.is_error_returned);
         match outcome {
             Ok(value) => self.finish(value).await.section,
             Err(panic) => {

@@ -75,6 +75,7 @@ where
             outcome
         }))
         .await;
+    active.tracker().note_failure(!matches!(outcome, Ok(Ok(_))));
     outcome.unwrap_or_else(|panic| resume_unwind(panic))
 }
 

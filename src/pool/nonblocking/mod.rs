@@ -159,7 +159,7 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> NamedLockPool<P, DB> {
             + 'a,
     {
         let section = NamedLock::new(name).and_then(|lock| PooledSection::new(self, lock.timeout(timeout).into()));
-        async move { section?.run(work).await?.into_result() }
+        async move { section?.run(work, Result::is_err).await?.into_result() }
     }
 
     /// Runs `work` if the lock is free. If another task or session holds the lock, returns `Ok(None)` without waiting
@@ -185,7 +185,7 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> NamedLockPool<P, DB> {
             + 'a,
     {
         let section = NamedLock::new(name).and_then(|lock| PooledSection::new(self, lock.no_wait().into()));
-        async move { if_free(section?.run(work).await) }
+        async move { if_free(section?.run(work, Result::is_err).await) }
     }
 
     /// Acquires the lock, runs `work` in a transaction, and commits. The lock is released or handed off only after the
@@ -236,7 +236,7 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> NamedLockPool<P, DB> {
             + 'a,
     {
         let section = PooledSection::new(self, lock.clone().into());
-        async move { section?.run(work).await?.into_result() }
+        async move { section?.run(work, Result::is_err).await?.into_result() }
     }
 
     /// Runs `work` if the lock is free. This method works like [`try_with_named_lock`](Self::try_with_named_lock), so
@@ -255,7 +255,7 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> NamedLockPool<P, DB> {
             + 'a,
     {
         let section = PooledSection::new(self, lock.clone().no_wait().into());
-        async move { if_free(section?.run(work).await) }
+        async move { if_free(section?.run(work, Result::is_err).await) }
     }
 
     /// Runs `work` like [`run`](Self::run), but inside a transaction.
@@ -299,7 +299,7 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> NamedLockPool<P, DB> {
             AsyncFnOnce(&'r mut P::Connection) -> T + AsyncWork<&'r mut P::Connection, T, Future: Send> + Send + 'a,
     {
         let section = PooledSection::new(self, lock.clone().into());
-        async move { section?.run(work).await }
+        async move { section?.run(work, |_| false).await }
     }
 }
 

@@ -52,8 +52,9 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledSection<P, DB> {
         Ok(Self { shared: locks.0.clone(), lock, request, wait_times: WaitTimes::default() })
     }
 
-    /// Waits for the lock, runs `work`, and then releases the lock or hands it off.
-    pub(super) async fn run<T, F>(self, work: F) -> Result<Section<T>, NamedLockError>
+    /// Waits for the lock, runs `work`, and then releases the lock or hands it off. Given the value of `work`,
+    /// `has_failed` tells whether that is an error.
+    pub(super) async fn run<T, F>(self, work: F, has_failed: fn(&T) -> bool) -> Result<Section<T>, NamedLockError>
     where
         T: Send,
         for<'r> F: AsyncFnOnce(&'r mut P::Connection) -> T + AsyncWork<&'r mut P::Connection, T, Future: Send> + Send,
@@ -62,6 +63,7 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledSection<P, DB> {
         let mut pooled = self.enter().await?;
         let scope = pooled.active.idle_scope();
         let outcome = scope.run(pin!(pooled.active.call(work))).await;
+        pooled.active.tracker().note_failure(outcome.as_ref().is_ok_and(has_failed));
         Ok(release_or_hand_off(&shared.hand_offs, lock.names(), pooled, outcome).await)
     }
 
@@ -78,6 +80,7 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledSection<P, DB> {
         let mut pooled = self.enter().await?;
         let scope = pooled.active.idle_scope();
         let outcome = scope.run(pin!(catch_panic(transaction(pooled.active.conn(), &lock.names()[0], work)))).await;
+        pooled.active.tracker().note_failure(matches!(outcome, Ok(Err(_))));
         release_or_hand_off(&shared.hand_offs, lock.names(), pooled, outcome).await.into_result()
     }
 
