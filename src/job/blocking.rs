@@ -124,11 +124,10 @@ impl SingletonJob {
     /// `work` begins becomes a savepoint. A job without a ledger has nothing to record, and runs `work` as
     /// [`NamedLock::run_transaction`](crate::NamedLock::run_transaction) does.
     ///
-    /// The guarantee covers what a rollback can undo. It does not cover other connections or systems, or MyISAM tables.
-    ///
-    /// If the transaction is rolled back while `work` runs, for example after a deadlock that `work` ignores, the run
-    /// fails and is retried. If a statement such as `TRUNCATE` or a procedure commits, the run can still succeed, but
-    /// it is [never retried](crate::docs::jobs#a-partly-committed-run) if it fails or is killed after that commit.
+    /// The guarantee covers SQL on InnoDB tables that leaves the transaction open. Use [`run`](Self::run) for anything
+    /// else, such as `TRUNCATE`, a procedure that commits or rolls back, a MyISAM table, or another system. A failed
+    /// run is [given up](crate::docs::jobs#a-partly-committed-run) if the server shows that some of its writes may
+    /// be stored.
     ///
     /// While `work` runs, the session's `autocommit` is off, and the transaction has already written to the ledger. So
     /// send settings that a transaction forbids, such as `SET SESSION TRANSACTION` or `sql_log_bin`, before the call.
@@ -152,7 +151,9 @@ impl SingletonJob {
     ///
     /// Returns the errors of [`run`](Self::run), but [`JobError::CommitFailed`] instead of
     /// [`NotRecorded`](JobError::NotRecorded). Returns [`JobError::CommittedEarly`] instead of any other error
-    /// if the run has failed after a commit. It is safe to call a job with a ledger again after any error.
+    /// if some writes of a failed run may be stored. If MySQL refuses a write with error 1785, a database error that
+    /// names the remedy replaces the error of `work`. For work that the guarantee covers, it is safe to call a job
+    /// with a ledger again after any error.
     pub fn run_transaction<C, T, E, F>(&self, conn: &mut C, work: F) -> Result<JobOutcome<T>, E>
     where
         C: AnyConnection,

@@ -2,12 +2,12 @@
 
 use std::{any::Any, fmt::Display};
 
-use diesel::result::Error;
+use diesel::result::{DatabaseErrorKind, Error};
 use log::warn;
 
 use super::{
     error::JobError,
-    error_text::{error_text, panic_text, storable_error},
+    error_text::{error_text, is_refused_engine, panic_text, storable_error},
     ledger,
     outcome::JobOutcome,
     row::Row,
@@ -28,7 +28,8 @@ use crate::{
 };
 
 const NOT_ATOMIC: &str = "has succeeded, but the run was not atomic, because a statement such as `TRUNCATE` or a \
-                          procedure has committed; a run that fails after that statement is not retried; see \
+                          procedure has committed; a run that fails after that is not retried; use `run` for such \
+                          SQL, or `DELETE FROM` instead of `TRUNCATE`; see \
                           docs/jobs.md#a-partly-committed-run in diesel-named-lock";
 
 impl SingletonJob {
@@ -92,8 +93,7 @@ impl SingletonJob {
             }
         };
         if let Err(source) = ledger::commit_success::<D, C>(conn, rows, Some(started.committed_flags)).await {
-            // The session's count of commits now includes our own attempts, so it proves nothing.
-            tracker.roll_back_transaction::<D, C>(conn, None).await;
+            let has_committed = tracker.roll_back_transaction::<D, C>(conn, None).await;
             let source = if source == Error::NotFound { rolled_back() } else { source };
             // The commit may have taken effect despite its error. Recording a failure would then make the work run
             // twice, so do that only if the ledger shows that the run has not ended.
@@ -102,7 +102,7 @@ impl SingletonJob {
             match has_ended {
                 Some(true) => {}
                 Some(false) => {
-                    return Err(self.record_failed_commit::<D, C>(conn, tracker, started, source, false).await);
+                    return Err(self.record_failed_commit::<D, C>(conn, tracker, started, source, has_committed).await);
                 }
                 None => return Err(JobError::CommitFailed { job: self.name().clone(), source }),
             }
@@ -157,8 +157,8 @@ impl SingletonJob {
     /// Records in the ledger that the run failed. If the write fails, its error is only logged, because the caller is
     /// about to return the run's own error or resume its panic.
     ///
-    /// Returns whether the ledger shows that the run has committed a part of its work. Set `has_committed` if that is
-    /// known, although the run's flag may not have been stored with that work.
+    /// Returns whether the ledger shows that the run has committed a part of its work. Set `has_committed` if some of
+    /// the work may be stored, although the run's flag may not have been stored with that work.
     pub(super) async fn record_failure<D: Driver<C>, C>(
         &self,
         conn: &mut C,
@@ -226,7 +226,7 @@ impl SingletonJob {
     }
 
     /// Returns the outcome for the caller, after the lock has been released or found to be lost.
-    pub(super) fn final_outcome<T, E: From<JobError>>(
+    pub(super) fn final_outcome<T, E: From<JobError> + Display>(
         &self,
         section: Section<Result<JobOutcome<T>, E>>,
     ) -> Result<JobOutcome<T>, E> {
@@ -238,7 +238,10 @@ impl SingletonJob {
     /// Returns the closure's result. But if the closure succeeded and the section has an error, such as `Lost`, returns
     /// the section's error. If the idle limit may have caused the loss of the lock, the limit is added to the `Lost`
     /// error.
-    fn closure_result<T, E: From<JobError>>(&self, section: Section<Result<T, E>>) -> Result<T, E> {
+    fn closure_result<T, E: From<JobError> + Display>(&self, mut section: Section<Result<T, E>>) -> Result<T, E> {
+        if self.is_transactional {
+            section.value = section.value.map_err(|error| self.advise_run_if_refused(error));
+        }
         let Some(mut error) = section.error else { return section.value };
         // The server measures idle time from the last statement, which may have been sent before the closure started.
         // The session can therefore time out although the closure ran for less than the limit, so compare with half of
@@ -255,6 +258,18 @@ impl SingletonJob {
             }
         }
         section.value.and_then(|_| Err(JobError::from(error).into()))
+    }
+
+    /// Adds the remedy to the closure's error if MySQL has refused a write, as it would in every retry.
+    fn advise_run_if_refused<E: From<JobError> + Display>(&self, error: E) -> E {
+        let text = error_text(&error);
+        if !is_refused_engine(&text) {
+            return error;
+        }
+        let (job, cause) = (self.name().escaped(), text.trim_end_matches('.'));
+        let message =
+            format!("job `{job}` has failed: {cause}; call `run` instead of `run_transaction`, or use InnoDB");
+        JobError::from(Error::DatabaseError(DatabaseErrorKind::Unknown, Box::new(message))).into()
     }
 }
 

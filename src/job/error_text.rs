@@ -26,6 +26,14 @@ pub(super) fn error_text(error: &impl Display) -> String {
     text
 }
 
+/// Returns whether `text` quotes MySQL's error 1785, which refuses a transaction's write to a table such as MyISAM.
+///
+/// Diesel reports no error number, and MySQL forgets the number with the next statement, which the closure may have
+/// sent. The server has this message only in English.
+pub(super) fn is_refused_engine(text: &str) -> bool {
+    text.contains("violates GTID consistency: Updates to non-transactional tables")
+}
+
 pub(super) fn panic_text(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().copied();
     let text = text.or_else(|| panic.downcast_ref().map(String::as_str));

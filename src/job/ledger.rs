@@ -123,7 +123,8 @@ async fn write_in_transaction<D: Driver<C>, C>(
 
 /// Records that this session's run succeeded. The record is committed atomically with any changes that the
 /// closure left uncommitted. Returns `NotFound` if the last run in the ledger does not belong to this session, or if
-/// `flags` are given and the run's own row does not have them.
+/// `flags` are given and the run's own row does not have them. With `flags`, the commit may have taken effect despite
+/// an error.
 pub(super) async fn commit_success<D: Driver<C>, C>(
     conn: &mut C,
     rows: Rows<'_>,
@@ -140,7 +141,9 @@ pub(super) async fn commit_success<D: Driver<C>, C>(
     // have taken effect despite its error, or the transaction may have been rolled back. The server can roll back, for
     // example, if a commit is killed while it waits for a backup. So read the ledger afterwards to see whether the end
     // was recorded.
-    if commit_with_retry::<D, C>(conn).await.is_err() {
+    //
+    // With `flags`, the caller does that, because it must first read the server's warnings, which a read would clear.
+    if commit_with_retry::<D, C>(conn).await.is_err() || flags.is_some() {
         return Err(first);
     }
     if has_own_run_ended::<D, C>(conn, rows).await == Some(true) { Ok(()) } else { Err(first) }

@@ -11,6 +11,10 @@
 //! rollback removes it. If the savepoint has gone, the session's count of rollbacks shows whether writes may have been
 //! lost. That count also rises after a failed statement, so it can't replace the savepoint.
 //!
+//! A failed run must not be retried if some of its writes are stored. A commit normally stores the run's flag in the
+//! ledger, but a rollback removes that flag, so a later commit shows only in the session's counts of statements. A
+//! write to a table without transactions shows only in a warning of the rollback.
+//!
 //! Each statement is sent by itself, because `KILL QUERY` inside a batch can hang the client.
 
 use diesel::{
@@ -23,11 +27,16 @@ use crate::{
     driver::{
         Driver,
         out_of_sync::OutOfSync,
-        retry::{RetryOn, batch_with_retry, has_state, retry},
+        retry::{RetryOn, batch_with_retry, has_state, query_with_retry, retry},
+        state::read_state,
     },
     error::NamedLockError,
     statement::{
-        shared_transaction::{AUTOCOMMIT_OFF, EndCounts, NO_SAVEPOINT, ReadEndCounts, Savepoint},
+        diagnostics::{ErrorNumber, GET_DIAGNOSTICS, GET_LAST_DIAGNOSTICS, LastErrorNumber},
+        shared_transaction::{
+            AUTOCOMMIT_OFF, Activity, CountOtherEngines, Counts, INCOMPLETE_ROLLBACK, NO_SAVEPOINT, ReadCounts,
+            Savepoint,
+        },
         transaction::AUTOCOMMIT_ON,
     },
 };
@@ -35,8 +44,11 @@ use crate::{
 /// The state of an open shared transaction.
 #[derive(Debug, Default)]
 pub(super) struct SharedTransaction {
-    /// The session's counts when the transaction began, or `None` if they could not be read.
-    counts: Option<EndCounts>,
+    /// The session's counts when the transaction began. This is `None` if they could not be read, and once
+    /// [`check_transaction`](LockTracker::check_transaction) has allowed the commit, which they would count too.
+    counts: Option<Counts>,
+    /// Whether `check_transaction` has found that some of the closure's writes may be stored.
+    may_be_stored: bool,
 }
 
 /// How the writes of a closure that has lost none of them are committed.
@@ -60,7 +72,7 @@ impl LockTracker {
             Err(error) if OutOfSync::is(&error) => return Err(error),
             counts => counts.ok().flatten(),
         };
-        self.transaction = Some(SharedTransaction { counts });
+        self.transaction = Some(SharedTransaction { counts, may_be_stored: false });
         let set = retry!(D, conn, RetryOn::UnknownError, self.send_savepoint::<D, C, false>(conn).await);
         set.map_err(|failed| failed.error)?;
         D::change_depth(conn, TransactionDepthChange::IncreaseDepth)
@@ -71,20 +83,38 @@ impl LockTracker {
     }
 
     /// Returns an error if the transaction must not be committed, although the closure has succeeded.
-    pub(crate) async fn check_transaction<D: Driver<C>, C>(&self, conn: &mut C) -> QueryResult<Atomicity> {
+    pub(crate) async fn check_transaction<D: Driver<C>, C>(&mut self, conn: &mut C) -> QueryResult<Atomicity> {
         D::depth(conn)?;
         // If a rollback to one of the closure's savepoints has failed, writes remain that the closure meant to undo.
-        if D::requires_rollback(conn) {
-            return Err(rolled_back());
-        }
+        let requires_rollback = D::requires_rollback(conn);
         let is_same = retry!(D, conn, RetryOn::UnreadableError, self.release_savepoint::<D, C>(conn).await);
         if is_same.map_err(|failed| failed.error)? {
-            return Ok(Atomicity::Atomic);
+            self.transaction = Some(SharedTransaction::default());
+            return if requires_rollback { Err(rolled_back()) } else { Ok(Atomicity::Atomic) };
         }
-        match (self.earlier_counts(), read_counts::<D, C>(conn).await?) {
-            (Some(earlier), Some(now)) if now.rollbacks == earlier.rollbacks => Ok(Atomicity::CommittedEarly),
-            _ => Err(rolled_back()),
+        let activity = self.activity::<D, C>(conn).await;
+        let may_have_committed = activity.as_ref().map_or(true, Activity::may_have_committed)
+            || self.may_have_set_autocommit::<D, C>(conn) == Some(true);
+        self.transaction.get_or_insert_default().may_be_stored = may_have_committed;
+        let activity = activity?;
+        if !requires_rollback && !activity.may_have_rolled_back() {
+            self.transaction = Some(SharedTransaction { counts: None, may_be_stored: true });
+            return Ok(Atomicity::CommittedEarly);
         }
+        if may_have_committed {
+            return Err(serialization_failure(match activity.is_complete {
+                false => "the server's counters are incomplete, so writes may be missing",
+                true if activity.may_have_rolled_back() => {
+                    "the server has counted a rollback, so writes may be missing"
+                }
+                true => "a nested transaction could not be rolled back",
+            }));
+        }
+        // The closure's own `ROLLBACK` has received any warning about a table without transactions.
+        if activity.has_sent_rollback() && sees_other_engines::<D, C>(conn).await {
+            self.transaction.get_or_insert_default().may_be_stored = true;
+        }
+        Err(rolled_back())
     }
 
     /// Restores the session after the caller has committed the transaction. Kills the session if that fails, because
@@ -100,7 +130,7 @@ impl LockTracker {
     /// Rolls the transaction back, if there is one, and restores the session. `closure_end` is the error of the inner
     /// section in which the closure ran.
     ///
-    /// Returns whether the session is known to have executed a `COMMIT` statement since the transaction began.
+    /// Returns whether there is a sign that some of the closure's writes are stored, so that a retry could repeat them.
     pub(crate) async fn roll_back_transaction<D: Driver<C>, C>(
         &mut self,
         conn: &mut C,
@@ -123,11 +153,12 @@ impl LockTracker {
             self.transaction = None;
             return false;
         }
-        let counts = read_counts::<D, C>(conn).await.ok().flatten();
-        let has_committed =
-            self.earlier_counts().zip(counts).is_some_and(|(earlier, now)| now.commits != earlier.commits);
+        let may_be_stored = self.transaction.as_ref().is_some_and(|transaction| transaction.may_be_stored)
+            || was_rollback_incomplete::<D, C>(conn).await && sees_other_engines::<D, C>(conn).await
+            || self.activity::<D, C>(conn).await.is_ok_and(|activity| activity.has_committed())
+            || self.has_switched_autocommit_on::<D, C>(conn).await;
         self.end_transaction::<D, C>(conn).await;
-        has_committed
+        may_be_stored
     }
 
     pub(crate) fn began_with_autocommit(&self) -> bool {
@@ -154,20 +185,53 @@ impl LockTracker {
         }
     }
 
-    fn earlier_counts(&self) -> Option<&EndCounts> {
-        self.transaction.as_ref()?.counts.as_ref()
+    /// Returns what the session has done since the transaction began.
+    async fn activity<D: Driver<C>, C>(&self, conn: &mut C) -> QueryResult<Activity> {
+        let earlier = self.transaction.as_ref().and_then(|transaction| transaction.counts.as_ref());
+        let Some(earlier) = earlier else { return Ok(Activity::default()) };
+        Ok(read_counts::<D, C>(conn).await?.map(|now| now.since(earlier)).unwrap_or_default())
+    }
+
+    /// Returns whether the closure has left autocommit on. Switching it on commits, but no counter shows that.
+    async fn has_switched_autocommit_on<D: Driver<C>, C>(&self, conn: &mut C) -> bool {
+        self.may_have_set_autocommit::<D, C>(conn) != Some(false)
+            && read_state::<D, C>(conn).await.is_ok_and(|state| state.autocommit)
     }
 }
 
-/// Returns the error for a closure that has succeeded, but whose writes may not all be there.
+/// Returns the error for a closure that has succeeded, but whose transaction was rolled back.
 pub(crate) fn rolled_back() -> Error {
-    let message = "the server has rolled back writes, for example after an error that was ignored";
+    serialization_failure("the server has rolled back writes, for example after an ignored error")
+}
+
+fn serialization_failure(message: &str) -> Error {
     Error::DatabaseError(DatabaseErrorKind::SerializationFailure, Box::new(message.to_owned()))
 }
 
-async fn read_counts<D: Driver<C>, C>(conn: &mut C) -> QueryResult<Option<EndCounts>> {
-    let rows = retry!(D, conn, RetryOn::UnknownError, D::rows(conn, ReadEndCounts).await);
-    rows.map(EndCounts::from_rows).map_err(|failed| failed.error)
+/// Returns whether the server has warned that it could not roll back a table. Call this right after the `ROLLBACK`.
+///
+/// MySQL puts the warning first. MariaDB puts it last, because it keeps the earlier errors and warnings until a
+/// statement uses a table. The warning is therefore also found if a failed `COMMIT` has already rolled back.
+async fn was_rollback_incomplete<D: Driver<C>, C>(conn: &mut C) -> bool {
+    for get in GET_LAST_DIAGNOSTICS.into_iter().chain(GET_DIAGNOSTICS) {
+        if D::batch(conn, get).await.is_err() {
+            return false;
+        }
+    }
+    let Ok(Some(last)) = query_with_retry::<D, C, _>(conn, &LastErrorNumber).await else { return false };
+    last == INCOMPLETE_ROLLBACK
+        || query_with_retry::<D, C, _>(conn, &ErrorNumber).await == Ok(Some(INCOMPLETE_ROLLBACK))
+}
+
+/// Returns `false` if the server confirms that the account sees no permanent table without transactions.
+async fn sees_other_engines<D: Driver<C>, C>(conn: &mut C) -> bool {
+    let counted = retry!(D, conn, RetryOn::UnknownError, D::rows::<_, i64>(conn, CountOtherEngines).await);
+    !counted.is_ok_and(|rows| rows == [0])
+}
+
+async fn read_counts<D: Driver<C>, C>(conn: &mut C) -> QueryResult<Option<Counts>> {
+    let rows = retry!(D, conn, RetryOn::UnknownError, D::rows(conn, ReadCounts).await);
+    rows.map(Counts::from_rows).map_err(|failed| failed.error)
 }
 
 /// Tells Diesel that no transaction is open, unless that would remove the mark of a broken connection.

@@ -134,3 +134,9 @@ pub(crate) const ROLLBACK: &str = "ROLLBACK AND NO CHAIN NO RELEASE";
 
 /// Switches autocommit on, which commits any open transaction.
 pub(crate) const AUTOCOMMIT_ON: &str = "SET SESSION autocommit = 1";
+
+/// Counts the permanent tables whose changes a rollback does not undo, among those that the account can see in any
+/// database. `EXISTS` would not do, because the servers treat a subquery that `KILL QUERY` interrupts as empty.
+#[cfg(any(feature = "job", feature = "migrations"))]
+pub(crate) const OTHER_ENGINES: &str = "(SELECT COUNT(*) FROM information_schema.TABLES WHERE ENGINE <> 'InnoDB' \
+    AND TABLE_TYPE <> 'TEMPORARY' AND TABLE_SCHEMA NOT IN ('information_schema', 'mysql', 'performance_schema', 'sys'))";

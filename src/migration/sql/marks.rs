@@ -10,15 +10,10 @@ use super::{
 use crate::{
     driver::retry::has_state,
     mark::{Mark, TABLE},
-    statement::transaction::{COMMIT, ROLLBACK},
+    statement::transaction::{COMMIT, OTHER_ENGINES, ROLLBACK},
 };
 
 const SAVEPOINT: &str = "diesel_named_lock_migration";
-
-/// Counts the tables whose changes a rollback does not undo, among those that the account can see in any database.
-/// `EXISTS` would not do, because the servers treat a subquery that `KILL QUERY` interrupts as empty.
-const OTHER_ENGINES: &str = "(SELECT COUNT(*) FROM information_schema.TABLES WHERE ENGINE <> 'InnoDB' \
-    AND TABLE_SCHEMA NOT IN ('information_schema', 'mysql', 'performance_schema', 'sys'))";
 
 /// Returns whether the server will accept writes to any table after the witness is deleted, which is a write to InnoDB.
 /// Galera refuses certain transactions that also write to another engine, and so does MySQL with

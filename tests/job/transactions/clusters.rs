@@ -17,6 +17,7 @@ use super::{
         Shop,
         Step::{Meanwhile, Sql, Write},
     },
+    other_engines::{WRITE_NOTE, assert_note_is_not_repeated},
 };
 use crate::database::job;
 
@@ -41,6 +42,16 @@ fn a_run_that_galera_aborts_after_its_last_statement_is_retried_unless_it_has_co
         assert_matches!(outcome, Some(Err(JobError::CommittedEarly { .. })));
         assert_eq!(shop.invoices(&job), 1);
     }
+}
+
+#[test]
+fn a_write_to_aria_is_not_repeated_after_galera_has_refused_the_commit() {
+    if !has_galera() {
+        return;
+    }
+    let shop = Shop::at(shared_node().tcp_url());
+    shop.connect().batch_execute("ALTER TABLE notes ENGINE = Aria").unwrap();
+    assert_note_is_not_repeated(&shop, &[Write, Sql(WRITE_NOTE)]);
 }
 
 #[test]

@@ -22,9 +22,9 @@ use super::{
 };
 use crate::database::{DAY, HOUR, RAN, clock_at, job, time};
 
-const DUPLICATE_KEY: &str = "INSERT INTO carts VALUES (1, 1), (1, 1)";
+pub const DUPLICATE_KEY: &str = "INSERT INTO carts VALUES (1, 1), (1, 1)";
 
-fn shop() -> Shop {
+pub fn shop() -> Shop {
     Shop::at(server().tcp_url())
 }
 
@@ -75,11 +75,14 @@ pub fn assert_is_given_up(shop: &Shop, steps: &[Step<'_>]) {
 pub fn assert_each_kind_of_run_is_judged_correctly(shop: &Shop) {
     assert!(!assert_succeeds(shop, &[Write, Ignore(DUPLICATE_KEY), Write]));
     assert!(assert_succeeds(shop, &[Sql("TRUNCATE carts"), Write, Sql("CALL commits()"), Write]));
-    assert_is_retried(shop, &[Write, Sql("CALL rolls_back()"), Write]);
+    assert_is_retried(shop, &[Write, Sql("CALL rolls_back()"), Write, Fail]);
     assert_is_retried(shop, &[Write, Kill]);
     assert_is_given_up(shop, &[Write, Sql("CALL commits()"), Write, Sql("CALL rolls_back()")]);
     assert_is_given_up(shop, &[Write, Sql("TRUNCATE carts"), Write, Kill]);
+    assert_is_given_up(shop, &[Sql("CALL rolls_back()"), Write, Sql("ANALYZE TABLE carts")]);
 }
+
+const TOGGLE_AUTOCOMMIT: &str = "SET autocommit = 1, autocommit = 0";
 
 const COMMITTING: [&str; 10] = [
     "CALL commits()",
@@ -90,7 +93,7 @@ const COMMITTING: [&str; 10] = [
     "LOCK TABLES carts READ; UNLOCK TABLES",
     "BEGIN",
     "COMMIT",
-    "SET autocommit = 1, autocommit = 0",
+    TOGGLE_AUTOCOMMIT,
     "PREPARE s FROM 'COMMIT'; EXECUTE s",
 ];
 
@@ -120,10 +123,56 @@ fn a_run_that_panics_or_is_killed_or_rolls_back_after_a_commit_is_not_repeated()
 }
 
 #[test]
-fn a_run_that_commits_after_a_rollback_is_not_repeated() {
+fn a_run_that_commits_after_a_rollback_and_returns_ok_is_not_repeated() {
     let shop = shop();
-    assert_is_given_up(&shop, &[Write, Sql("ROLLBACK"), Write, Sql("COMMIT")]);
-    assert_is_given_up(&shop, &[Write, Sql("ROLLBACK"), Write, Sql("CALL commits()"), Fail]);
+    assert_is_given_up(&shop, &[Write, Sql("CALL rolls_back()"), Write, Sql("ANALYZE TABLE carts")]);
+    let others = ["CREATE TABLE IF NOT EXISTS carts (id INT)", "DROP TABLE IF EXISTS absent", "SET autocommit = 1"];
+    for sql in COMMITTING.into_iter().filter(|&sql| sql != TOGGLE_AUTOCOMMIT).chain(others) {
+        println!("{sql}");
+        assert_is_given_up(&shop, &[Write, Sql("ROLLBACK"), Write, Sql(sql)]);
+    }
+    // No counter of the server shows this commit, so only our hook can notice it.
+    for host in shop.hosts().filter(|host| !host.has_own_hook) {
+        let job = job("toggles").once_for(1);
+        let outcome = host.run(&job, &[Sql("ROLLBACK"), Write, Sql(TOGGLE_AUTOCOMMIT)]);
+        assert_matches!(outcome, Some(Err(JobError::CommittedEarly { .. })));
+    }
+}
+
+#[test]
+fn a_run_that_commits_after_a_rollback_and_fails_is_not_repeated() {
+    let shop = shop();
+    for sql in COMMITTING.into_iter().filter(|&sql| sql != TOGGLE_AUTOCOMMIT) {
+        println!("{sql}");
+        assert_is_given_up(&shop, &[Write, Sql("CALL rolls_back()"), Write, Sql(sql), Fail]);
+    }
+}
+
+#[test]
+fn a_run_that_ignores_a_deadlock_and_then_commits_is_not_repeated() {
+    let shop = shop();
+    for host in shop.hosts() {
+        let (job, deadlock) = (job("ignores").once_for(1), Deadlock::new());
+        let [first, losing] = [deadlock.first_write(), deadlock.losing_write()].map(|sql| in_shared_database(&sql));
+        let steps = [Sql(&first), Meanwhile(&|| deadlock.start_rival()), Ignore(&losing), Write, Sql("TRUNCATE carts")];
+        assert_matches!(host.run(&job, &steps), Some(Err(JobError::CommittedEarly { .. })));
+        assert_matches!(host.run(&job, &[Write]), Some(Err(JobError::GivenUp { .. })));
+        assert_eq!(shop.invoices(&job), 1);
+    }
+}
+
+#[test]
+fn a_run_that_returns_its_deadlock_is_retried_even_after_a_procedure_or_a_temporary_table() {
+    let shop = shop();
+    shop.connect().batch_execute("CREATE PROCEDURE harmless() DELETE FROM carts").unwrap();
+    for host in shop.hosts() {
+        let (job, deadlock) = (job("returns").once_for(1), Deadlock::new());
+        let [first, losing] = [deadlock.first_write(), deadlock.losing_write()].map(|sql| in_shared_database(&sql));
+        let before = Sql("CALL harmless(); CREATE TEMPORARY TABLE scratch (id INT); DROP TEMPORARY TABLE scratch");
+        let steps = [before, Sql(&first), Meanwhile(&|| deadlock.start_rival()), Sql(&losing)];
+        assert_matches!(host.run(&job, &steps), Some(Err(JobError::Lock(_))));
+        assert_eq!((host.run(&job, &[Write]).unwrap().unwrap(), shop.invoices(&job)), (RAN, 1));
+    }
 }
 
 #[test]
@@ -132,9 +181,12 @@ fn a_run_that_is_completely_rolled_back_is_retried() {
     for end in [Fail, Panic, Kill] {
         assert_is_retried(&shop, &[Write, end]);
     }
-    for sql in ["ROLLBACK", "CALL rolls_back()"] {
-        assert_is_retried(&shop, &[Write, Sql(sql), Write]);
-    }
+    assert_is_retried(&shop, &[Write, Sql("CALL rolls_back()"), Write, Fail]);
+    let plain = "SET @n = 1; SAVEPOINT own; DELETE FROM carts; ROLLBACK TO SAVEPOINT own; SHOW TABLES";
+    assert_is_retried(
+        &shop.with_limited_account(),
+        &[Write, Sql("ROLLBACK"), Sql(plain), Ignore(DUPLICATE_KEY), Write],
+    );
 }
 
 #[test]
@@ -197,8 +249,10 @@ fn unusual_session_settings_change_no_result() {
             host.settings = settings;
             let [completes, rolls_back, fails] = ["completes", "rolls_back", "fails"].map(|name| job(name).once_for(1));
             assert_eq!(host.run(&completes, &[Write, Sql("TRUNCATE carts")]).unwrap().unwrap(), RAN, "{settings}");
+            let outcome = host.run(&rolls_back, &[Write, Sql("CALL rolls_back()"), Fail]);
+            assert_matches!(outcome, Some(Err(JobError::Lock(_))), "{settings}");
             let outcome = host.run(&rolls_back, &[Write, Sql("CALL rolls_back()")]);
-            assert_matches!(outcome, Some(Err(JobError::CommitFailed { .. })), "{settings}");
+            assert_matches!(outcome, Some(Err(JobError::CommittedEarly { .. })), "{settings}");
             let outcome = host.run(&fails, &[Write, Sql("TRUNCATE carts"), Fail]);
             assert_matches!(outcome, Some(Err(JobError::CommittedEarly { .. })), "{settings}");
         }
@@ -242,6 +296,32 @@ fn the_error_later_calls_the_status_and_the_monitor_name_the_cause_and_the_remed
         }
         assert_matches!(shop.status(&job).state, JobState::Failed { error, .. } if error == "Record not found");
     }
+}
+
+#[test]
+fn a_run_that_commits_and_handles_an_error_is_given_up_without_a_false_claim_and_succeeds_with_each_cure() {
+    let shop = shop();
+    for host in shop.hosts() {
+        let job = job("handles").once_for(1);
+        let steps = |empty_carts| [Write, Ignore(DUPLICATE_KEY), Sql(empty_carts)];
+        let error = host.run(&job, &steps("TRUNCATE carts")).unwrap().unwrap_err().to_string();
+        assert_eq!(shop.invoices(&job), 1, "all writes are stored");
+        assert!(error.contains("writes may be missing") && !error.contains("has rolled back writes"), "{error}");
+        assert_short(&error);
+
+        shop.connect().batch_execute("DELETE FROM invoices").unwrap();
+        job.make_due(&mut shop.connect()).unwrap();
+        assert_eq!((host.run(&job, &steps("DELETE FROM carts")).unwrap().unwrap(), shop.invoices(&job)), (RAN, 1));
+    }
+}
+
+#[test]
+fn the_warning_of_a_run_that_was_not_atomic_names_both_cures() {
+    let (shop, job) = (shop(), job("warns").once_for(1));
+    let entries = logged(|| drop(shop.hosts().next().unwrap().run(&job, &[Sql("TRUNCATE carts")])));
+    let warning = &entries.iter().find(|entry| entry.text.contains("was not atomic")).unwrap().text;
+    assert!(warning.contains("`run`") && warning.contains("`DELETE FROM`"), "{warning}");
+    assert_short(warning);
 }
 
 #[test]

@@ -17,9 +17,11 @@ use url::Url;
 
 use crate::database::{UP, UPGRADE};
 
-/// A new database on any server, with the ledger, the tables `invoices` and `carts`, and three procedures.
+/// A new database on any server, with the ledger, the InnoDB tables `invoices` and `carts`, the MyISAM table `notes`,
+/// and three procedures.
 pub struct Shop {
     url: String,
+    owners_url: String,
     name: String,
 }
 
@@ -32,6 +34,7 @@ impl Shop {
             UPGRADE,
             "CREATE TABLE invoices (id SERIAL PRIMARY KEY, job VARCHAR(64)) ENGINE = InnoDB",
             "CREATE TABLE carts (id INT PRIMARY KEY, n INT, INDEX (n)) ENGINE = InnoDB",
+            "CREATE TABLE notes (job VARCHAR(64)) ENGINE = MyISAM",
             "CREATE PROCEDURE commits() BEGIN START TRANSACTION; DELETE FROM carts; COMMIT; END",
             "CREATE PROCEDURE rolls_back() BEGIN DECLARE EXIT HANDLER FOR SQLEXCEPTION ROLLBACK; \
              INSERT INTO carts VALUES (1, 1), (1, 1); END",
@@ -40,7 +43,7 @@ impl Shop {
         ] {
             conn.batch_execute(sql).unwrap();
         }
-        Self { url: String::new(), name }.through(tcp_url)
+        Self { url: String::new(), owners_url: tcp_url.to_owned(), name }.through(tcp_url)
     }
 
     /// Makes later connections go to `url`, which may lead to a proxy.
@@ -58,6 +61,27 @@ impl Shop {
 
     pub fn connect(&self) -> DbConnection {
         DbConnection::establish(&self.url).unwrap()
+    }
+
+    /// Makes later connections use a new account that sees only the InnoDB tables.
+    pub fn with_limited_account(mut self) -> Self {
+        let (account, mut conn) = (unique_name("user"), self.connect());
+        for host in ["localhost", "%"] {
+            let user = format!("{account}@'{host}'");
+            conn.batch_execute(&format!("CREATE USER {user}")).unwrap();
+            for grant in ["ALL ON named_lock_ledger", "ALL ON invoices", "ALL ON carts", "CREATE TEMPORARY TABLES ON *"]
+            {
+                conn.batch_execute(&format!("GRANT {grant} TO {user}")).unwrap();
+            }
+        }
+        let mut url = Url::parse(&self.url).unwrap();
+        url.set_username(&account).and(url.set_password(None)).unwrap();
+        self.url = url.into();
+        self
+    }
+
+    pub fn rows(&self, table: &str) -> i64 {
+        number(&mut self.connect(), &format!("SELECT COUNT(*) AS number FROM {table}")).unwrap()
     }
 
     pub fn invoices(&self, job: &SingletonJob) -> i64 {
@@ -81,7 +105,7 @@ impl Shop {
 
 impl Drop for Shop {
     fn drop(&mut self) {
-        let _ = DbConnection::establish(&self.url)
+        let _ = DbConnection::establish(&self.owners_url)
             .map(|mut conn| conn.batch_execute(&format!("DROP DATABASE {}", self.name)));
     }
 }
@@ -109,7 +133,7 @@ struct AnyRow {}
 pub struct Host<'a> {
     shop: &'a Shop,
     is_async: bool,
-    has_own_hook: bool,
+    pub has_own_hook: bool,
     /// The SQL that each connection sends before the job is called.
     pub settings: &'a str,
 }
@@ -117,6 +141,11 @@ pub struct Host<'a> {
 type Outcome = Result<JobOutcome<()>, JobError>;
 
 impl Host<'_> {
+    /// Calls `run` with a closure that sends `sql`.
+    pub fn run_without_transaction(&self, job: &SingletonJob, sql: &str) -> Outcome {
+        job.run(&mut self.shop.connect(), |conn| Ok(conn.batch_execute(sql)?))
+    }
+
     /// Calls `run_transaction` on a new connection. Returns `None` if the closure has panicked.
     pub fn run(&self, job: &SingletonJob, steps: &[Step<'_>]) -> Option<Outcome> {
         let session = Cell::new(0);

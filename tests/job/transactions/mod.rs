@@ -5,7 +5,9 @@ mod early_commits;
 mod host;
 #[cfg(feature = "async")]
 mod nonblocking;
+mod other_engines;
 mod others;
+mod reset_counters;
 
 use std::{
     assert_matches,
