@@ -54,7 +54,7 @@ pub mod job {
     //! module [`crate::job`], which explains how jobs work.
 
     pub use crate::job::{
-        Alarm, JobError, JobOutcome, JobRun, JobState, JobStatus, LedgerCursor, LedgerEntry, LedgerError,
+        Alarm, JobError, JobOutcome, JobRun, JobState, JobStatus, LedgerCursor, LedgerEntry, LedgerError, MarkedDone,
         monitor::nonblocking::{read_ledger, read_ledger_page, server_time},
         nonblocking::{AsyncJobWork, SingletonJob},
     };
