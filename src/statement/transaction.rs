@@ -139,4 +139,5 @@ pub(crate) const AUTOCOMMIT_ON: &str = "SET SESSION autocommit = 1";
 /// database. `EXISTS` would not do, because the servers treat a subquery that `KILL QUERY` interrupts as empty.
 #[cfg(any(feature = "job", feature = "migrations"))]
 pub(crate) const OTHER_ENGINES: &str = "(SELECT COUNT(*) FROM information_schema.TABLES WHERE ENGINE <> 'InnoDB' \
-    AND TABLE_TYPE <> 'TEMPORARY' AND TABLE_SCHEMA NOT IN ('information_schema', 'mysql', 'performance_schema', 'sys'))";
+    AND TABLE_TYPE <> 'TEMPORARY' \
+    AND TABLE_SCHEMA NOT IN ('information_schema', 'mysql', 'performance_schema', 'sys'))";

@@ -41,13 +41,14 @@ fn assert_next_write_is_stored(shop: &Database, conn: &mut DbConnection, case: &
 }
 
 type Work<'a> = &'a dyn Fn(&mut DbConnection) -> QueryResult<()>;
+type Section<'a> = &'a dyn Fn(&mut DbConnection, Work<'_>) -> QueryResult<()>;
 
 #[test]
 fn the_next_write_is_stored_after_an_error_or_a_panic() {
     let shop = shop();
     let job = || SingletonJob::new(unique_name("autocommit")).unwrap();
     let several = NamedLock::all_of([unique_name("first"), unique_name("second")]).unwrap();
-    let sections: [(&str, &dyn Fn(&mut DbConnection, Work<'_>) -> QueryResult<()>); _] = [
+    let sections: [(&str, Section<'_>); _] = [
         ("run", &|conn, work| lock().run(conn, work)),
         ("run_transaction", &|conn, work| lock().run_transaction(conn, work)),
         ("several", &|conn, work| several.run(conn, work)),

@@ -4,8 +4,10 @@ use std::assert_matches;
 
 use diesel::connection::SimpleConnection;
 use diesel_named_lock::job::{JobError, JobOutcome, JobState, SingletonJob};
+use humantime::Timestamp;
 use log::Level;
 use testkit::{
+    backend::DbConnection,
     common::{is_mysql, number, server},
     conflicts::{self, Conflict},
     deadlock::Deadlock,
@@ -19,6 +21,7 @@ use super::{
         Step::{self, Fail, Ignore, Kill, Meanwhile, Panic, Sql, Write},
     },
     in_shared_database,
+    other_engines::{WRITE_NOTE, mixes_engines},
 };
 use crate::database::{DAY, HOUR, RAN, clock_at, job, time};
 
@@ -299,7 +302,7 @@ fn the_error_later_calls_the_status_and_the_monitor_name_the_cause_and_the_remed
 }
 
 #[test]
-fn a_run_that_commits_and_handles_an_error_is_given_up_without_a_false_claim_and_succeeds_with_each_cure() {
+fn a_run_that_commits_and_handles_an_error_is_given_up_without_a_false_claim_and_succeeds_with_delete_from() {
     let shop = shop();
     for host in shop.hosts() {
         let job = job("handles").once_for(1);
@@ -307,11 +310,62 @@ fn a_run_that_commits_and_handles_an_error_is_given_up_without_a_false_claim_and
         let error = host.run(&job, &steps("TRUNCATE carts")).unwrap().unwrap_err().to_string();
         assert_eq!(shop.invoices(&job), 1, "all writes are stored");
         assert!(error.contains("writes may be missing") && !error.contains("has rolled back writes"), "{error}");
-        assert_short(&error);
+        let later = host.run(&job, &[Write]).unwrap().unwrap_err().to_string();
+        for message in [error, later] {
+            assert!(
+                message.contains("use `run`") && message.contains("`DELETE FROM` instead of `TRUNCATE`"),
+                "{message}"
+            );
+            assert_short(&message);
+        }
 
         shop.connect().batch_execute("DELETE FROM invoices").unwrap();
         job.make_due(&mut shop.connect()).unwrap();
         assert_eq!((host.run(&job, &steps("DELETE FROM carts")).unwrap().unwrap(), shop.invoices(&job)), (RAN, 1));
+    }
+}
+
+#[test]
+fn the_advice_stores_each_days_charge_once_whether_it_is_followed_at_once_or_a_day_late() {
+    let shop = shop();
+    let (mut host, conn) = (shop.hosts().next().unwrap(), &mut shop.connect());
+    let [today, tomorrow] = [HOUR, DAY + HOUR].map(clock_at);
+    let mut failures = vec![
+        ("invoices", vec![Sql("CALL rolls_back()"), Write, Sql("ANALYZE TABLE carts")]),
+        ("invoices", vec![Write, Ignore(DUPLICATE_KEY), Sql("TRUNCATE carts")]),
+    ];
+    failures.extend(mixes_engines(&shop).then(|| ("notes", vec![Sql(WRITE_NOTE), Fail])));
+    for (table, steps) in failures {
+        for (is_late, repeats) in [(false, false), (false, true), (true, false), (true, true)] {
+            let job = job("advice").once_per(DAY);
+            let charge = |job: &SingletonJob, conn: &mut DbConnection| {
+                job.run(conn, |conn| conn.batch_execute(&format!("INSERT INTO {table} (job) VALUES ('charge')")))
+                    .unwrap()
+            };
+            conn.batch_execute(&format!("DELETE FROM {table}; {today}")).unwrap();
+            host.settings = &today;
+            let message = host.run(&job, &steps).unwrap().unwrap_err().to_string();
+            assert_short(&message);
+            let period: Timestamp =
+                message.split("`for_period(").nth(1).unwrap().split(')').next().unwrap().parse().unwrap();
+            assert_eq!(shop.rows(table), 1, "{message}");
+            if is_late {
+                conn.batch_execute(&tomorrow).unwrap();
+                assert_eq!(charge(&job, conn), RAN);
+            }
+            let failed = job.clone().for_period(period);
+            if repeats {
+                conn.batch_execute(&format!("DELETE FROM {table} WHERE job <> 'charge'")).unwrap();
+                if let Err(refusal) = failed.make_due(conn) {
+                    assert!(is_late && refusal.to_string().contains("backfill"), "{refusal}");
+                    assert_eq!(charge(&SingletonJob::new(job.name()).unwrap().once_for(period), conn), RAN);
+                }
+            } else {
+                assert_eq!(failed.mark_done(conn).is_err(), is_late);
+            }
+            assert_eq!(charge(&job, conn) == RAN, repeats && !is_late);
+            assert_eq!((shop.rows(table), job.alarms(conn, DAY).unwrap()), (1 + i64::from(is_late), vec![]));
+        }
     }
 }
 

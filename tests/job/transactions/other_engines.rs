@@ -33,7 +33,7 @@ pub fn assert_note_is_not_repeated(shop: &Shop, steps: &[Step<'_>]) {
 }
 
 /// Returns whether the shared server lets a transaction write to both InnoDB and MyISAM.
-fn mixes_engines(shop: &Shop) -> bool {
+pub fn mixes_engines(shop: &Shop) -> bool {
     let refuses = "SELECT (@@log_bin AND @@enforce_gtid_consistency = 'ON') + 0 AS number";
     !is_mysql() || number(&mut shop.connect(), refuses) == Some(0)
 }
