@@ -17,7 +17,7 @@ use testkit::{
     common::*,
     hooks::before_statement,
     interrupting::{ATTEMPTS, InterruptingProxy},
-    round_trips::session_status,
+    round_trips::open_statements,
 };
 
 use crate::fixture::*;
@@ -162,7 +162,7 @@ fn breaking_locks_leaves_no_statements_prepared() {
         let name = scoped("prepared").0;
         let elsewhere = hold_elsewhere(name.as_str());
         assert!(kill_holder(&mut conn, &name, elsewhere.id.into()).unwrap());
-        session_status(&mut conn, "Com_stmt_prepare") - session_status(&mut conn, "Com_stmt_close")
+        open_statements(&mut conn)
     });
     assert_eq!(first, second);
 }

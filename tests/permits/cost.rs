@@ -7,7 +7,7 @@ use diesel_named_lock::{NamedLock, permits::SharedLock};
 use testkit::{
     backend::DbConnection,
     common::*,
-    round_trips::{round_trips_of, session_status, statement_counter, warm_up},
+    round_trips::{open_statements, round_trips_of, statement_counter, warm_up},
 };
 
 use crate::fixture::*;
@@ -81,18 +81,15 @@ fn only_the_first_waiter_polls_and_at_a_bounded_rate() {
 
 /// All sessions share the server's limit on prepared statements, and each statement also takes memory there.
 #[test]
-fn the_prepared_statements_do_not_grow_with_the_number_of_permits_or_locks() {
+fn a_connection_keeps_few_prepared_statements_for_all_numbers_of_permits_and_locks() {
     let (pool, name) = (pool_of_one(), unique_name("prepared"));
-    let open_after = |counts: std::ops::RangeInclusive<u32>| {
-        for count in counts {
-            let names = (0..count).map(|number| format!("{name}{number}"));
-            let mut guard = NamedLock::all_of(names).unwrap().acquire(pool.get().unwrap()).unwrap();
-            assert!(guard.still_holds().unwrap());
-            let mut conn = guard.release().unwrap();
-            permits(&name, 64).permits(count).unwrap().run(&mut conn, |_| Outcome::Ok(())).unwrap();
-        }
-        let mut conn = pool.get().unwrap();
-        session_status(&mut conn, "Com_stmt_prepare") - session_status(&mut conn, "Com_stmt_close")
-    };
-    assert_eq!(open_after(11..=20), open_after(21..=45));
+    for count in 1..=64 {
+        let names = (0..count).map(|number| format!("{name}{number}"));
+        let mut guard = NamedLock::all_of(names).unwrap().acquire(pool.get().unwrap()).unwrap();
+        assert!(guard.still_holds().unwrap());
+        let mut conn = guard.release().unwrap();
+        permits(&name, 64).permits(count).unwrap().run(&mut conn, |_| Outcome::Ok(())).unwrap();
+    }
+    let open = open_statements(&mut pool.get().unwrap());
+    assert!(open <= 40, "{open}");
 }

@@ -21,6 +21,14 @@ pub fn session_status<C: LoadConnection<Backend = Db>>(conn: &mut C, name: &str)
     row.value.parse().expect("a number")
 }
 
+/// Returns how many prepared statements the session has open. The server also counts it as a preparation if it prepares
+/// an open statement again by itself.
+pub fn open_statements<C: LoadConnection<Backend = Db>>(conn: &mut C) -> i64 {
+    let [prepared, repeated, closed] =
+        ["Com_stmt_prepare", "Com_stmt_reprepare", "Com_stmt_close"].map(|name| session_status(conn, name));
+    prepared - repeated - closed
+}
+
 /// Calls `work` until all of its statements are in the statement cache. That takes two calls, because a connection's
 /// first section clears the cache after it has acquired its lock.
 pub fn warm_up<T>(mut work: impl FnMut() -> T) {
