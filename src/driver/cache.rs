@@ -27,6 +27,9 @@ use crate::statement::backend::NamedLockBackend;
 /// The maximum number of attempts to probe the cache setting. `KILL QUERY` may interrupt the probe, so it is retried.
 const PROBE_ATTEMPTS: usize = 10;
 
+/// How often the cache of a wrapped async connection is enabled again. This allows for an application's usual start.
+const MAX_LEAKY_CLEARS: u8 = 4;
+
 const DO: Probe<0> = Probe("DO @diesel_named_lock_probe");
 const SET: Probe<1> = Probe("SET @diesel_named_lock_probe = 0");
 
@@ -71,10 +74,21 @@ pub(crate) fn clear_on_any_driver<C: AnyConnection>(conn: &mut C) {
         // The last attempt uses `SET`, because a Galera node without a majority refuses `DO`.
         (1..PROBE_ATTEMPTS).find_map(|_| probe(*conn, DO)).or_else(|| probe(*conn, SET))
     };
-    if was_on == Some(true) {
+    if was_on == Some(true) && !has_leaked_too_often(conn) {
         conn.set_prepared_statement_cache_size(CacheSize::Unbounded);
     }
     hook::reset(conn.instrumentation());
+}
+
+/// Counts a clearing of the cache, and returns whether the cache must now stay disabled. diesel-async does not close
+/// the statements that it evicts. So a connection that migrates one database after another would otherwise use up the
+/// server's prepared statements.
+fn has_leaked_too_often<C: AnyConnection>(conn: &mut C) -> bool {
+    wraps_async::<C>()
+        && hook::find(conn.instrumentation()).is_none_or(|hook| {
+            hook.history.leaky_clears = hook.history.leaky_clears.saturating_add(1);
+            hook.history.leaky_clears > MAX_LEAKY_CLEARS
+        })
 }
 
 /// Clears the cache without executing a statement, because a statement may have failed before our hook was installed.

@@ -15,6 +15,8 @@ pub(crate) struct History {
     pub(crate) first_refusal: Option<Instant>,
     /// The names that the application gave to running sections, each with the locks that the section holds instead.
     pub(crate) aliases: Vec<(LockName, Names)>,
+    /// How often the statement cache of a wrapped async connection has been cleared.
+    pub(super) leaky_clears: u8,
     /// How many sections are running.
     pub(crate) sections: u32,
     /// Counts the application's statements that may have set `autocommit`, but only while a section is running.

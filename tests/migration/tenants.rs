@@ -27,6 +27,22 @@ fn migrations_jobs_and_tokens_use_the_current_database() {
     serve_three_tenants(&mut crate::nonblocking::wrapper(server().tcp_url()));
 }
 
+/// diesel-async leaves the statements of a cleared cache open, and all sessions share the server's limit on those.
+#[cfg(feature = "async")]
+#[test]
+fn migrating_many_databases_on_an_async_connection_does_not_accumulate_prepared_statements() {
+    let conn = &mut crate::nonblocking::wrapper(server().tcp_url());
+    let [first, later] = [7, 2].map(|tenants| {
+        for _ in 0..tenants {
+            let tenant = database();
+            conn.batch_execute(&format!("USE {}", tenant.name)).unwrap();
+            conn.run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap();
+        }
+        testkit::round_trips::open_statements(conn)
+    });
+    assert!(later <= first, "{first}, and then {later}");
+}
+
 fn serve_three_tenants(conn: &mut impl MigrationExt<Db>) {
     let (tenants, name) = ([(); 3].map(|()| database()), unique_name("tenants"));
     for round in 1..=2 {
