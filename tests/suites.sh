@@ -9,7 +9,8 @@ private_server_tests=(
     a_commit_before_the_job_that_fails a_server_that_prepares_no_more a_session_that_did_not_respond after_a_crash
     after_a_timeout_with_a_part_of_a_second another_server if_no_connection_can_be_opened on_a_server_without_autocommit
     on_galera_a_migration that_a_read_only_server_refuses that_the_accounts_limit_refuses
-    after_a_commit_is_killed_during_a_backup aborted_transactions:: unfinished_transactions::
+    after_a_commit_is_killed_during_a_backup aborted_transactions:: unfinished_transactions:: reset_counters::
+    a_write_that_gtid_consistency_refuses
 )
 feature_suites=(quorum cli operator guides "${portable_suites[@]}")
 # Only --full runs the tests that match these patterns. They cover the tests that inject many faults or use proxies, and
@@ -34,8 +35,8 @@ solo_suite=timeouts
 # the results.
 ci_release_tests=(
     "behaviour facts:: waiting:: interrupted:: names:: several:: session_settings:: errors::"
-    "cli outages:: authentication:: challenges::" "fence tokens:: checks::"
-    "job keys:: periods:: maintenance::" "leadership terms::" "migration own_tables:: upgrade:: restored:: marks:: no_repair::"
+    "cli outages:: authentication:: challenges:: piles::waiting_runs_keep" "fence tokens:: checks::"
+    "job keys:: periods:: maintenance:: other_engines::" "leadership terms::" "migration own_tables:: upgrade:: restored:: marks:: no_repair::"
     "operator listing:: report:: privileges::" "permits holders:: shared::" "quorum costs::"
     "timeouts timeout"
 )
