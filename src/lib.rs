@@ -137,21 +137,25 @@ compile_error!(
     "the program `named-lock` (feature `cli`) needs a Unix system; on Windows, use WSL. The library works without this feature"
 );
 
+#[cfg(feature = "cli")]
+#[doc(hidden)]
+pub mod cli_support;
 #[cfg(any(doc, doctest))]
 pub mod docs;
 mod driver;
 mod error;
 mod escape;
+mod excerpt;
 #[cfg(feature = "fence")]
 pub mod fence;
 #[cfg(feature = "job")]
 pub mod job;
 pub mod leadership;
 mod lock;
-#[cfg(any(feature = "migrations", feature = "operator"))]
-mod mark;
 #[cfg(feature = "migrations")]
 pub mod migration;
+#[cfg(any(feature = "migrations", feature = "operator"))]
+mod migration_mark;
 mod name;
 mod nesting;
 #[cfg(feature = "async")]
@@ -160,23 +164,16 @@ pub mod nonblocking;
 pub mod operator;
 pub mod permits;
 pub mod pool;
-#[cfg(feature = "cli")]
-#[doc(hidden)]
-pub mod program;
 mod queue;
 #[cfg(feature = "quorum")]
 pub mod quorum;
 mod section;
-mod session;
 mod statement;
 mod time;
 #[cfg(any(feature = "job", feature = "migrations", feature = "operator"))]
 mod timestamp;
+mod value_types;
 
-// This export is only for the program `named-lock`, and is not part of the API.
-#[cfg(feature = "cli")]
-#[doc(hidden)]
-pub use self::escape::Escaped;
 #[cfg(feature = "blocking")]
 pub use self::{
     driver::connection::{AnyConnection, NamedLockConnection},
@@ -191,6 +188,6 @@ pub use self::{
     lock::{NamedLock, watch::Watch},
     name::{InvalidName, LockName},
     section::Section,
-    session::{ConnectionId, IdleLimit, InvalidIdleLimit, SessionInfo},
     statement::backend::NamedLockBackend,
+    value_types::{ConnectionId, IdleLimit, InvalidIdleLimit, SessionInfo},
 };

@@ -8,15 +8,15 @@ use std::{
 
 /// The layers, lowest first. A module may import only from layers below its own, which rules out cycles.
 const LAYERS: [&[&str]; 10] = [
-    &["escape"],
-    &["name", "nesting", "session", "time", "timestamp"],
-    &["error", "mark", "queue", "statement"],
+    &["escape", "excerpt"],
+    &["name", "nesting", "time", "timestamp", "value_types"],
+    &["error", "migration_mark", "queue", "statement"],
     &["driver"],
     &["section"],
     &["lock"],
     &["fence", "job", "migration", "permits", "pool", "quorum"],
     &["leadership", "operator"],
-    &["docs", "nonblocking", "program"],
+    &["cli_support", "docs", "nonblocking"],
     &["lib"],
 ];
 /// Imports that may cross the layers upwards: the unit tests' fake server.

@@ -16,12 +16,12 @@ use diesel::{
 use super::{
     Driver, cache,
     connection::AnyConnection,
-    history::History,
     hook::{self, LockInstrumentation},
     kind::wraps_async,
     proxysql,
     retry::{Failed, error_number, may_be_closed},
-    status::TransactionStatus,
+    section_history::SectionHistory,
+    transaction_manager::TransactionStatus,
 };
 use crate::statement::{
     Select, Statement,
@@ -82,7 +82,7 @@ impl<C: AnyConnection> Driver<C> for Blocking {
         hook::start(conn.instrumentation(), wraps_async::<C>()) && !wraps_async::<C>()
     }
 
-    fn with_history<T>(conn: &mut C, access: impl FnOnce(&mut History) -> T) -> Option<T> {
+    fn with_history<T>(conn: &mut C, access: impl FnOnce(&mut SectionHistory) -> T) -> Option<T> {
         hook::find(conn.instrumentation()).map(|hook| access(&mut hook.history))
     }
 

@@ -13,7 +13,7 @@ use std::{
 
 use diesel::connection::{DynInstrumentation, Instrumentation, InstrumentationEvent};
 
-use super::history::History;
+use super::section_history::SectionHistory;
 use crate::statement::classify::{Class, classify};
 
 /// Lets this crate watch a connection on which you have your own [`Instrumentation`], such as one that traces queries.
@@ -82,7 +82,7 @@ pub(super) struct Hook {
     pub(super) has_cached: bool,
     /// Whether [`Driver::prepare_for_set`](super::Driver::prepare_for_set) has done its work.
     pub(super) is_ready_for_set: bool,
-    pub(super) history: History,
+    pub(super) history: SectionHistory,
     is_started: bool,
     /// Whether the connection's driver can miss the error of a locking read.
     finds_locks: bool,
@@ -92,7 +92,7 @@ pub(super) struct Hook {
 
 impl Hook {
     fn record(&mut self, event: &InstrumentationEvent<'_>) {
-        let History { transactions, aborts, sections, autocommit_changes, .. } = &mut self.history;
+        let SectionHistory { transactions, aborts, sections, autocommit_changes, .. } = &mut self.history;
         match *event {
             InstrumentationEvent::StartQuery { query, .. } => {
                 self.sender = mem::take(&mut self.next_sender);

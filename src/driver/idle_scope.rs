@@ -9,7 +9,8 @@ use std::{pin::Pin, ptr, time::Duration};
 use tokio::task::futures::TaskLocalFuture;
 
 use super::{
-    RESPONSE_LIMIT, connection::nonblocking::AnyConnection, nonblocking::Nonblocking, status::TransactionStatus,
+    RESPONSE_LIMIT, connection::nonblocking::AnyConnection, nonblocking::Nonblocking,
+    transaction_manager::TransactionStatus,
 };
 
 tokio::task_local! {

@@ -17,16 +17,17 @@
 //! error that a retry must not hide, and `kill` to end their own session. `connection` defines the public connection
 //! traits, and `access` lets a section reach a connection that is borrowed, owned or wrapped.
 //! `transaction` and `prepared_transaction` send transaction statements without Diesel's transaction manager, and
-//! `status` reads and changes the state of that manager.
+//! `transaction_manager` reads and changes the state of that manager.
 //!
-//! `open_transaction` is the only module that answers whether the server has a transaction open, from the `state` that
-//! a query returns or from a test statement. The `hook` keeps the session's `history`, which includes the last answer
+//! `open_transaction` is the only module that answers whether the server has a transaction open, from the state that
+//! a query returns or from a test statement. The `hook` keeps the `section_history`, which includes the last answer
 //! and the `abort_counts`.
 //!
 //! # Terms
 //!
-//! - A connection is *marked as broken* by putting Diesel's transaction manager into its error state (`status`). That
-//!   needs no I/O, and makes most pools close the connection. `kind` recognises the pools that are known to do so.
+//! - A connection is *marked as broken* by putting Diesel's transaction manager into its error state
+//!   (`transaction_manager`). That needs no I/O, and makes most pools close the connection. `kind` recognises the pools
+//!   that are known to do so.
 //! - A connection is *out of sync* if its responses can no longer be matched to its queries.
 //! - A *hook* is the `Instrumentation` of a connection. An application's hook runs during every statement, so any
 //!   statement may panic.
@@ -39,7 +40,6 @@ pub(crate) mod cache;
 #[cfg(feature = "async")]
 pub(crate) mod close;
 pub(crate) mod connection;
-pub(crate) mod history;
 pub(crate) mod hook;
 #[cfg(feature = "async")]
 pub(crate) mod idle_scope;
@@ -53,20 +53,21 @@ pub(crate) mod out_of_sync;
 pub(crate) mod prepared_transaction;
 pub(crate) mod proxysql;
 pub(crate) mod retry;
-pub(crate) mod state;
-pub(crate) mod status;
+pub(crate) mod section_history;
+pub(crate) mod state_query;
 #[cfg(test)]
 pub(crate) mod test_doubles;
 pub(crate) mod transaction;
+pub(crate) mod transaction_manager;
 
 use std::time::Duration;
 
 use diesel::result::QueryResult;
 
 use self::{
-    history::History,
     retry::{Failed, error_number},
-    status::TransactionStatus,
+    section_history::SectionHistory,
+    transaction_manager::TransactionStatus,
 };
 use crate::statement::{
     Statement,
@@ -142,7 +143,7 @@ pub(crate) trait Driver<C>: TransactionStatus<C> {
 
     /// Calls `access` with what the crate remembers about the session. Returns `None` before the connection's first
     /// section, and if the application has installed its own hook.
-    fn with_history<T>(_conn: &mut C, _access: impl FnOnce(&mut History) -> T) -> Option<T> {
+    fn with_history<T>(_conn: &mut C, _access: impl FnOnce(&mut SectionHistory) -> T) -> Option<T> {
         None
     }
 

@@ -22,13 +22,13 @@ use super::{
     abort::is_abort,
     close::Handle,
     connection::nonblocking::AnyConnection,
-    history::History,
     hook::{self, LockInstrumentation},
     idle_scope::response_limit,
     kill::kill_own,
     out_of_sync::OutOfSync,
     retry::{may_be_closed, pauses},
-    status::TransactionStatus,
+    section_history::SectionHistory,
+    transaction_manager::TransactionStatus,
 };
 use crate::statement::{
     Statement,
@@ -113,7 +113,7 @@ impl<C: AnyConnection, H: Handle<Conn = C>> Driver<H> for Nonblocking {
         false
     }
 
-    fn with_history<T>(handle: &mut H, access: impl FnOnce(&mut History) -> T) -> Option<T> {
+    fn with_history<T>(handle: &mut H, access: impl FnOnce(&mut SectionHistory) -> T) -> Option<T> {
         hook::find(handle.conn().instrumentation()).map(|hook| access(&mut hook.history))
     }
 

@@ -12,7 +12,7 @@ use diesel::result::QueryResult;
 use super::{
     Driver,
     retry::{Failed, GENERAL_ERROR, RetryOn, has_state, retry},
-    state::read_state,
+    state_query::read_state,
 };
 use crate::statement::{
     classify::Class,

@@ -8,7 +8,7 @@ use diesel::{
     result::{Error, QueryResult},
 };
 
-use super::{blocking::Blocking, cache, connection::AnyConnection, status::TransactionStatus};
+use super::{blocking::Blocking, cache, connection::AnyConnection, transaction_manager::TransactionStatus};
 use crate::statement::transaction::{Begin, Commit};
 
 const OUTERMOST: NonZeroU32 = NonZeroU32::MIN;

@@ -19,8 +19,8 @@ use self::{
 use crate::{
     name::{InvalidName, LockName},
     nesting::Origin,
-    session::{ConnectionId, InvalidIdleLimit, SessionInfo},
     time::Deadline,
+    value_types::{ConnectionId, InvalidIdleLimit, SessionInfo},
 };
 
 type Diesel = diesel::result::Error;

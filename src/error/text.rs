@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::{
     name::LockName,
-    session::{ConnectionId, SessionInfo},
+    value_types::{ConnectionId, SessionInfo},
 };
 
 pub(crate) fn held_by(holder: &Option<Box<SessionInfo>>) -> String {

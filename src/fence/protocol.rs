@@ -7,7 +7,7 @@ use crate::{
     driver::{
         Driver,
         retry::{Failed, UNKNOWN_COLUMN},
-        state::read_state,
+        state_query::read_state,
     },
     name::{self, LockName},
     section::raw_transaction::commit_unless_raw,

@@ -19,7 +19,7 @@ use crate::{
         acquire::Request,
         queries::{describe_session, who_holds},
     },
-    session::{ConnectionId, SessionInfo},
+    value_types::{ConnectionId, SessionInfo},
 };
 
 /// How long a holder may take to record its start, unless there are signs that it is delayed.

@@ -20,9 +20,9 @@ use crate::{
     driver::{Driver, retry::Failed},
     error::NamedLockError,
     section::{
+        job_transaction::{Atomicity, rolled_back},
         log_line::TARGET,
         outcome::Section,
-        shared_transaction::{Atomicity, rolled_back},
         tracker::LockTracker,
     },
 };

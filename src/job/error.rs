@@ -13,8 +13,8 @@ use crate::{
     error::{NamedLockError, recover, text::held_by},
     name::{LockName, text::excerpt},
     nesting::Origin,
-    session::SessionInfo,
     timestamp::format_time,
+    value_types::SessionInfo,
 };
 
 type Diesel = diesel::result::Error;

@@ -6,7 +6,8 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind},
 };
 
-use super::{ledger::shortened, redaction::hide_secrets};
+use super::redaction::hide_secrets;
+use crate::excerpt::first_chars;
 
 /// The maximum length of an error message in the ledger, in characters.
 const ERROR_CHARS: usize = 1000;
@@ -45,5 +46,5 @@ pub(super) fn panic_text(panic: &(dyn Any + Send)) -> String {
 pub(super) fn storable_error(error: &str) -> String {
     // Hide the secrets first, because a URL that is cut before its `@` no longer shows that it has one.
     let error = hide_secrets(error);
-    if error.is_empty() { "an error without a message" } else { shortened(&error, ERROR_CHARS) }.to_owned()
+    if error.is_empty() { "an error without a message" } else { first_chars(&error, ERROR_CHARS) }.to_owned()
 }

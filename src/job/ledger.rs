@@ -21,6 +21,7 @@ use crate::{
         retry::{Failed, RetryOn, pauses, retry},
         transaction::{commit, commit_with_retry, roll_back},
     },
+    excerpt::first_chars,
     name::LockName,
 };
 
@@ -197,10 +198,5 @@ async fn write_own_run<D: Driver<C>, C>(conn: &mut C, rows: Rows<'_>, update: &F
 }
 
 pub(super) fn host() -> String {
-    shortened(&gethostname::gethostname().to_string_lossy(), HOST_CHARS).to_owned()
-}
-
-/// Returns at most `chars` characters of `text`.
-pub(super) fn shortened(text: &str, chars: usize) -> &str {
-    text.char_indices().nth(chars).map_or(text, |(end, _)| &text[..end])
+    first_chars(&gethostname::gethostname().to_string_lossy(), HOST_CHARS).to_owned()
 }

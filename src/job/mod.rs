@@ -28,8 +28,8 @@
 //    certainly not due. If the lock is busy, `contention` finds out whether its holder is doing the same work.
 // 2. With the lock held, `start` reads the ledger again, decides whether the job is due, and commits the start of the
 //    run.
-// 3. The closure runs. `run_transaction` first begins a transaction (see `section::shared_transaction`), and sets a
-//    flag in it that only a commit can store (see `flags`).
+// 3. The closure runs. `run_transaction` first begins a transaction (see `section::job_transaction`), and sets a flag
+//    in it that only a commit can store (see `flags`).
 // 4. `end` commits the end of the run, together with that transaction, and then the lock is released.
 //
 // # The other modules

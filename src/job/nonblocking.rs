@@ -100,20 +100,15 @@ impl SingletonJob {
         Self(self.0.per_database())
     }
 
-    /// Makes a run also hold `lock`, which is acquired before the start is recorded. This method exists for the
-    /// `named-lock` program, and is not part of the public API.
+    /// See [`cli_support::also_lock`](crate::cli_support::also_lock).
     #[cfg(feature = "cli")]
-    #[doc(hidden)]
-    pub fn also_lock(mut self, lock: crate::lock::nonblocking::NamedLock) -> Self {
-        self.0.second_lock = Some(lock.into());
-        self
+    pub(crate) fn also_lock(self, lock: crate::lock::NamedLock) -> Self {
+        Self(job::SingletonJob { second_lock: Some(lock), ..self.0 })
     }
 
-    /// Makes a call return the lock's timeout if the lock is busy, without finding out what its holder is doing, which
-    /// can take seconds. This method exists for the `named-lock` program, and is not part of the public API.
+    /// See [`cli_support::fail_if_busy`](crate::cli_support::fail_if_busy).
     #[cfg(feature = "cli")]
-    #[doc(hidden)]
-    pub fn fail_if_busy(self) -> Self {
+    pub(crate) fn fail_if_busy(self) -> Self {
         Self(job::SingletonJob { wait: Some(Duration::ZERO), fails_if_busy: true, ..self.0 })
     }
 

@@ -3,8 +3,8 @@
 use std::{fmt, ops::Range, time::SystemTime};
 
 use crate::{
-    session::{ConnectionId, SessionInfo},
     timestamp::format_time,
+    value_types::{ConnectionId, SessionInfo},
 };
 
 /// The outcome of [`SingletonJob::run`](crate::job::SingletonJob::run). A job that is busy or not due is reported here

@@ -38,7 +38,7 @@ use crate::{
         queries::{describe_session, longest_idle_time},
         refusal::check_without_lock,
     },
-    session::SessionInfo,
+    value_types::SessionInfo,
 };
 
 const MAX_PING_INTERVAL: Duration = Duration::from_secs(1);

@@ -18,7 +18,7 @@ use super::{
     period::{PERIOD_KEY, Periods},
     server_time::{Micros, ServerTime},
 };
-use crate::{name::LockName, session::ConnectionId};
+use crate::{name::LockName, value_types::ConnectionId};
 
 type Count = Unsigned<BigInt>;
 

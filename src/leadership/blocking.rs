@@ -35,7 +35,7 @@ use crate::{
     name::LockName,
     nesting,
     section::{outcome::Section, queries::describe_holder, tracker::LockTracker},
-    session::{ConnectionId, SessionInfo},
+    value_types::{ConnectionId, SessionInfo},
 };
 
 /// A candidate in a leader election. The process that holds the named lock is the leader.

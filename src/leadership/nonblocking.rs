@@ -34,7 +34,7 @@ use crate::{
     name::LockName,
     nesting,
     section::{outcome::Section, queries::describe_holder, tracker::LockTracker},
-    session::{ConnectionId, SessionInfo},
+    value_types::{ConnectionId, SessionInfo},
 };
 
 /// How many calls of `connect` may continue after their campaign has stopped waiting for them.
@@ -88,7 +88,8 @@ impl<C: AnyOwnedConnection> LeaderElection<C> {
     /// Creates a candidate. Each attempt to become the leader calls `connect` for a new connection. After a successful
     /// attempt, the leader keeps that connection for as long as it leads.
     ///
-    /// The future that `connect` returns is spawned as a task, so that a login can finish even if the campaign has ended.
+    /// The future that `connect` returns is spawned as a task, so that a login can finish even if the campaign has
+    /// ended.
     ///
     /// # Errors
     ///

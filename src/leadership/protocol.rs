@@ -13,7 +13,7 @@ use super::error::CampaignError;
 #[cfg(feature = "fence")]
 use crate::fence::{FenceError, FencingToken, protocol::next_token};
 use crate::{
-    driver::{Driver, retry::query_with_retry, state::read_state},
+    driver::{Driver, retry::query_with_retry, state_query::read_state},
     error::{
         NamedLockError,
         guard::{GuardError, KeepAliveError},
@@ -22,9 +22,9 @@ use crate::{
     name::LockName,
     nesting::Origin,
     section::{kill::kill_own, log_line::TARGET, tracker::LockTracker},
-    session::IdleLimit,
     statement::read_only::IsReadOnly,
     time::Backoff,
+    value_types::IdleLimit,
 };
 
 /// The time limit for connecting, and also for beginning a term. It is longer than the default checkout timeout of r2d2

@@ -7,7 +7,7 @@ use std::{
 
 use log::warn;
 
-use crate::{name::LockName, section::log_line::TARGET, session::ConnectionId};
+use crate::{name::LockName, section::log_line::TARGET, value_types::ConnectionId};
 
 /// A handle for asking a leader to step down. You can use it anywhere in the leader's process, for example on a thread
 /// that handles signals.

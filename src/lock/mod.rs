@@ -28,8 +28,8 @@ use crate::{
     error::NamedLockError,
     name::{LockName, names::Names, slots::Slots},
     section::acquire::Request,
-    session::IdleLimit,
     time::Timeout,
+    value_types::IdleLimit,
 };
 
 /// Describes a named lock, or a set of named locks, together with options such as the timeout.

@@ -17,15 +17,15 @@ use log::warn;
 use scopeguard::ScopeGuard;
 
 use crate::{
-    driver::{Driver, retry::query_with_retry, state::with_state},
+    driver::{Driver, retry::query_with_retry, state_query::with_state},
     error::guard::KeepAliveError,
     name::names::Names,
     section::{
         log_line::TARGET,
         queries::{DEMOTED, longest_idle_time},
     },
-    session::ConnectionId,
     statement::timeouts::ReadTimeouts,
+    value_types::ConnectionId,
 };
 
 /// The minimum pause between the response to a ping and the next ping.

@@ -1,4 +1,5 @@
-//! Runs or reverts migrations under a [mark](crate::mark), and decides whether a failed attempt keeps its mark.
+//! Runs or reverts migrations under a [mark](crate::migration_mark), and decides whether a failed attempt keeps its
+//! mark.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
@@ -24,7 +25,7 @@ use super::{
 };
 use crate::{
     driver::retry::has_state,
-    mark::{History, Mark, Step},
+    migration_mark::{History, Mark, Step},
     section::log_line::TARGET,
 };
 

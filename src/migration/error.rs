@@ -11,7 +11,7 @@ use diesel::{migration::MigrationVersion, result::Error::DatabaseError};
 use super::versions;
 use crate::{
     error::NamedLockError,
-    mark::{REPAIR_GUIDE, Step, describe},
+    migration_mark::{REPAIR_GUIDE, Step, describe},
 };
 
 /// An error from running or reverting migrations. The variants [`Failed`](Self::Failed) and [`Lost`](Self::Lost) list

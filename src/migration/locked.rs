@@ -22,18 +22,18 @@ use crate::{
         cache,
         connection::AnyConnection,
         proxysql,
-        status::TransactionStatus,
         transaction::commit_with_retry,
+        transaction_manager::TransactionStatus,
     },
     error::NamedLockError,
     lock::{
         NamedLock,
         blocking::section::{self, ActiveSection, kill_silently},
     },
-    mark::History,
+    migration_mark::History,
     name::LockName,
     section::{log_line::TARGET, refusal::check_without_lock},
-    session::IdleLimit,
+    value_types::IdleLimit,
 };
 
 /// The upper bound of a migration's idle limit, so that a vanished host can't block the others for hours.

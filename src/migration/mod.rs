@@ -123,8 +123,8 @@
 //!   command under `named-lock run`](crate::docs::migrations#diesels-command-line).
 
 // `locked` acquires the lock, and restores or kills the session afterwards (`sql::settings`). Inside the lock, `steps`
-// decides which migrations to run, and `attempt` runs each one under a mark (`crate::mark`). Both see only a harness,
-// so `adapter` gives them the connection. For `MigrationExt`, that harness is `Retrying`.
+// decides which migrations to run, and `attempt` runs each one under a mark (`crate::migration_mark`). Both see only a
+// harness, so `adapter` gives them the connection. For `MigrationExt`, that harness is `Retrying`.
 
 mod adapter;
 mod attempt;
@@ -152,7 +152,7 @@ use self::{
     sql::current_database,
     steps::revert_last_if_unchanged,
 };
-pub use crate::mark::Step;
+pub use crate::migration_mark::Step;
 use crate::{
     driver::{
         abort::is_abort,
@@ -160,7 +160,7 @@ use crate::{
         cache,
         connection::{AnyConnection, NamedLockConnection},
         proxysql,
-        status::TransactionStatus,
+        transaction_manager::TransactionStatus,
     },
     error::NamedLockError,
     lock::NamedLock,

@@ -11,8 +11,8 @@ use crate::driver::{
     cache,
     connection::AnyConnection,
     retry::pauses,
-    status::TransactionStatus,
     transaction::roll_back,
+    transaction_manager::TransactionStatus,
 };
 
 /// Wraps a connection's harness, and retries this crate's own migrations on Galera.

@@ -10,7 +10,7 @@ use super::{
     versions,
 };
 use crate::{
-    mark::{History, Step},
+    migration_mark::{History, Step},
     statement::backend::NamedLockBackend,
 };
 

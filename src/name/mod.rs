@@ -202,11 +202,9 @@ impl LockName {
         Self(name.into())
     }
 
-    /// Returns the name of the lock for the migrations of `database`. This function is public only for the program
-    /// `named-lock`, which has no blocking connection for `migration::database_lock`.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn for_migrations(database: &str) -> Self {
+    /// Returns the name of the lock for the migrations of `database`.
+    #[cfg(any(feature = "migrations", feature = "operator"))]
+    pub(crate) fn for_migrations(database: &str) -> Self {
         Self::hashed(&format!("{MIGRATIONS_PREFIX}:{}", folded(database)))
     }
 

@@ -60,5 +60,5 @@ impl Hash for Text {
 
 /// Truncates `input` to 100 characters for an error message, and appends `…` if anything was cut off.
 pub(crate) fn excerpt(input: &str) -> String {
-    input.char_indices().nth(100).map_or_else(|| input.to_owned(), |(end, _)| format!("{}…", &input[..end]))
+    crate::excerpt::excerpt(input, 100)
 }

@@ -11,7 +11,7 @@ use crate::{
     lock::NamedLock,
     name::LockName,
     section::queries::{describe_holder, who_holds},
-    session::{ConnectionId, SessionInfo},
+    value_types::{ConnectionId, SessionInfo},
 };
 
 /// Kills the session that holds the named lock, and returns a description of that session. Returns `None` if no session

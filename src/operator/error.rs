@@ -1,6 +1,6 @@
 //! The error type of the `operator` module.
 
-use crate::{escape::Escaped, name::LockName, session::ConnectionId};
+use crate::{escape::Escaped, name::LockName, value_types::ConnectionId};
 
 type Diesel = diesel::result::Error;
 

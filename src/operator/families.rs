@@ -9,7 +9,7 @@ use crate::{
         family::{FamilyKind, Member, parse_lock_name},
     },
     permits::SharedLock,
-    session::SessionInfo,
+    value_types::SessionInfo,
 };
 
 /// A grouped list of a server's named locks. Each [`Permits`](crate::permits::Permits) or [`SharedLock`] appears as one

@@ -2,7 +2,7 @@
 
 use std::{fmt, time::Duration};
 
-use crate::{escape::Escaped, name::folded, session::SessionInfo};
+use crate::{escape::Escaped, name::folded, value_types::SessionInfo};
 
 /// The named locks of a server, as returned by [`named_locks`](super::named_locks()). Formatting the list with `{}`
 /// prints one line for each holder and each waiter.

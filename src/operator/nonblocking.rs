@@ -12,7 +12,7 @@ use crate::{
     },
     name::LockName,
     section::queries::{describe_holder, who_holds},
-    session::{ConnectionId, SessionInfo},
+    value_types::{ConnectionId, SessionInfo},
 };
 
 /// Returns whether the named lock is currently free. This function costs one round trip. See the blocking

@@ -23,8 +23,8 @@ use crate::{
         kill,
         queries::{describe_session, holds_lock, who_am_i, who_holds},
     },
-    session::{ConnectionId, SessionInfo},
     statement::kill::KillWouldCommit,
+    value_types::{ConnectionId, SessionInfo},
 };
 
 pub(crate) async fn named_locks<D: Driver<C>, C>(conn: &mut C) -> Result<NamedLocks, OperatorError> {

@@ -16,8 +16,8 @@ use crate::{
     name::LockName,
     nesting::Origin,
     section::{acquire::Request, outcome::Section},
-    session::SessionInfo,
     time::Deadline,
+    value_types::SessionInfo,
 };
 
 /// The options of a `NamedLockPool`: the limits on hand-offs, and the event handler. The methods of

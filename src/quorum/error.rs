@@ -7,7 +7,7 @@ use crate::{
     escape::Escaped,
     name::{LockName, text::excerpt},
     nesting::Origin,
-    session::{ConnectionId, SessionInfo},
+    value_types::{ConnectionId, SessionInfo},
 };
 
 type Diesel = diesel::result::Error;

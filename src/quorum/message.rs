@@ -20,9 +20,9 @@ use crate::{
     error::NamedLockError,
     lock::{NamedLock, blocking::guard::NamedLockGuard},
     name::LockName,
-    session::IdleLimit,
     statement::timeouts::Timeouts,
     time::Deadline,
+    value_types::IdleLimit,
 };
 
 /// The guard of the lock on a single node. It owns the connection to that node.

@@ -158,8 +158,8 @@ use crate::{
     name::LockName,
     nesting::Origin,
     queue::line::{self, NoTurn, Queue},
-    session::IdleLimit,
     time::{Backoff, Deadline},
+    value_types::IdleLimit,
 };
 
 /// A thread's turn in this process's queue for one lock. The hand-off type is `!`, because a quorum never passes a

@@ -10,7 +10,7 @@ use crate::driver::{
     Driver,
     blocking::{Blocking, ready},
     connection::AnyConnection,
-    status::TransactionStatus,
+    transaction_manager::TransactionStatus,
 };
 use crate::statement::{
     Statement,

@@ -8,8 +8,8 @@ use crate::{
         blocking::{Blocking, ready},
         connection::AnyConnection,
         open_transaction::{is_checked, is_open, remember, remembered},
-        state::read_state,
-        status::TransactionStatus,
+        state_query::read_state,
+        transaction_manager::TransactionStatus,
     },
     section::queries::ping,
 };

@@ -33,8 +33,8 @@ use crate::{
     driver::{
         blocking::{Blocking, ready},
         connection::AnyConnection,
-        status::TransactionStatus,
         transaction::roll_back,
+        transaction_manager::TransactionStatus,
     },
     error::{NamedLockError, guard::GuardError},
     escape::Escaped,
@@ -44,9 +44,9 @@ use crate::{
         log_line::TARGET,
         queries::{describe_holder, held_on, ping},
     },
-    session::ConnectionId,
     statement::{holder::ServerIncarnation, timeouts::Timeouts},
     time::Timeout,
+    value_types::ConnectionId,
 };
 
 /// A node counts as lost after this many check intervals without a confirmation. By comparison, the server frees the

@@ -13,7 +13,7 @@ use super::{
     worker_handle::WorkerHandle,
 };
 use crate::{
-    driver::{blocking::Blocking, connection::AnyConnection, status::TransactionStatus},
+    driver::{blocking::Blocking, connection::AnyConnection, transaction_manager::TransactionStatus},
     lock::blocking::section::kill_silently,
 };
 

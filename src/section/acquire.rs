@@ -24,7 +24,6 @@ use crate::{
         LockName,
         slots::{Slots, Wanted},
     },
-    session::{ConnectionId, IdleLimit},
     statement::{
         acquire::Response,
         holder::{WhoHolds, WhoHoldsAtAcquire},
@@ -32,6 +31,7 @@ use crate::{
         several::MAX_BATCH,
     },
     time::{Deadline, Timeout},
+    value_types::{ConnectionId, IdleLimit},
 };
 
 /// The number of free locks that are acquired even if the deadline has passed. Beyond this number the deadline applies,

@@ -9,8 +9,8 @@ use crate::{
         Driver,
         retry::{DeferAbort, execute_with_retry, query_with_retry, retry},
     },
-    session::IdleLimit,
     statement::timeouts::{ReadTimeouts, SetTimeouts, Timeouts},
+    value_types::IdleLimit,
 };
 
 /// Stores the session's current timeouts in `before`, and then shortens them to `limit`.

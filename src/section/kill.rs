@@ -14,8 +14,8 @@ use crate::{
         retry::{DeferAbort, batch_with_retry, retry},
     },
     name::LockName,
-    session::ConnectionId,
     statement::kill::{ALLOW_KILL_WITHOUT_MAJORITY, Kill},
+    value_types::ConnectionId,
 };
 
 /// Kills `session` if it holds the lock, and waits until it no longer holds the lock.

@@ -30,7 +30,7 @@
 //! `acquire` and `release` contain the main path. They use `waiting` to wait for one lock, `several` for batches of
 //! locks, `slots` for permits and shared locks, and `reentry` and `abort` for a re-entrant section inside a
 //! transaction. `refusal` checks the session's state, with the help of `raw_transaction` and `transport`, and
-//! `replacement` has a pool replace a connection that was refused. `shared_transaction` begins and ends the transaction
+//! `replacement` has a pool replace a connection that was refused. `job_transaction` begins and ends the transaction
 //! of a job, and `registry` serves `still_holds` and `keep_alive_while`.
 //!
 //! The helpers in `queries`, `kill`, `idle_limit`, `ignored_errors` and `clean` need no tracker, and other modules use
@@ -42,6 +42,8 @@ pub(crate) mod after_panic;
 pub(crate) mod clean;
 pub(crate) mod idle_limit;
 pub(crate) mod ignored_errors;
+#[cfg(feature = "job")]
+pub(crate) mod job_transaction;
 pub(crate) mod kill;
 pub(crate) mod log_line;
 pub(crate) mod outcome;
@@ -53,8 +55,6 @@ pub(crate) mod registry;
 mod release;
 pub(crate) mod replacement;
 mod several;
-#[cfg(feature = "job")]
-pub(crate) mod shared_transaction;
 mod slots;
 #[cfg(test)]
 mod tests;

@@ -14,10 +14,9 @@ use crate::{
         abort::is_abort,
         out_of_sync::OutOfSync,
         retry::{batch_with_retry, query_with_retry},
-        state::with_state,
+        state_query::with_state,
     },
     name::LockName,
-    session::{ConnectionId, SessionInfo},
     statement::{
         holder::{DescribeSession, LockOwnership, Process, ProcessList, WhoAmI, WhoHolds},
         ping::Ping,
@@ -25,6 +24,7 @@ use crate::{
         timeouts::ReadTimeouts,
         transaction::ROLLBACK,
     },
+    value_types::{ConnectionId, SessionInfo},
 };
 
 pub(crate) const DEMOTED: &str = "the server has become read-only, so another server may grant the lock";

@@ -14,7 +14,7 @@ use crate::{
         kind::Pooling,
         open_transaction::{is_checked, is_open, remembered},
         retry::{Failed, batch_with_retry},
-        state::read_state,
+        state_query::read_state,
         transaction::commit_first,
     },
     statement::{state::SessionState, transaction::AUTOCOMMIT_ON},

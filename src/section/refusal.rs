@@ -5,7 +5,7 @@
 
 use super::{acquire::Request, raw_transaction, tracker::LockTracker, transport, waiting::classify_failure};
 use crate::{
-    driver::{Driver, open_transaction, retry::Failed, state::with_state},
+    driver::{Driver, open_transaction, retry::Failed, state_query::with_state},
     error::NamedLockError,
     nesting::Origin,
     statement::{
@@ -15,7 +15,7 @@ use crate::{
 };
 #[cfg(any(feature = "job", feature = "migrations"))]
 use crate::{
-    driver::{retry::discard_if_pooled, state::read_state},
+    driver::{retry::discard_if_pooled, state_query::read_state},
     name::LockName,
 };
 

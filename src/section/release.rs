@@ -20,12 +20,12 @@ use crate::{
     },
     error::NamedLockError,
     name::LockName,
-    session::ConnectionId,
     statement::{
         Statement,
         kill::KillWouldCommit,
         release::{OutsideTransaction, ReleaseLock, Response},
     },
+    value_types::ConnectionId,
 };
 
 impl LockTracker {

@@ -29,13 +29,13 @@ use crate::{
     },
     error::NamedLockError,
     name::{LockName, names::Names, slots::Slots},
-    session::ConnectionId,
     statement::{
         acquire,
         slots::{CountHeld, Enter, Entered, FirstHeld, IsAnyFree, Response, TakeSlot},
         state::SessionState,
     },
     time::Deadline,
+    value_types::ConnectionId,
 };
 
 /// The shortest and the longest pause that the turnstile's holder makes between two polls of the slots.

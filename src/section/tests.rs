@@ -24,9 +24,9 @@ use crate::{
     },
     error::NamedLockError,
     name::{LockName, names::Names, slots::Wanted},
-    session::{ConnectionId, IdleLimit},
     statement::acquire,
     time::Timeout,
+    value_types::{ConnectionId, IdleLimit},
 };
 
 /// Who holds the lock before the section begins.

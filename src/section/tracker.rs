@@ -8,15 +8,15 @@ use super::{kill::kill_own, queries::holds_all, registry::Registered};
 #[cfg(feature = "blocking")]
 use crate::statement::holder::{HeldOn, ServerIncarnation};
 use crate::{
-    driver::{Driver, open_transaction, retry::query_with_retry, state::with_state},
+    driver::{Driver, open_transaction, retry::query_with_retry, state_query::with_state},
     error::NamedLockError,
     name::{LockName, names::Names, slots::Slots},
-    session::ConnectionId,
     statement::{
         holder::{LockOwnership, WhoHolds},
         state::SessionState,
         timeouts::Timeouts,
     },
+    value_types::ConnectionId,
 };
 
 /// The locks that a session holds, or may hold, for one section.
@@ -69,7 +69,7 @@ pub(crate) struct LockTracker {
     pub(super) gives_up_connection: bool,
     /// The transaction that a job has begun for its closure, until the job ends it.
     #[cfg(feature = "job")]
-    pub(super) transaction: Option<super::shared_transaction::SharedTransaction>,
+    pub(super) transaction: Option<super::job_transaction::JobTransaction>,
     /// The server's abort of the outer transaction, if a statement of the release or of the clean-up has received it.
     /// The methods in `abort` report it. Diesel's error is not `UnwindSafe`, and without the wrapper, the public
     /// guards would not be either.

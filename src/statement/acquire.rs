@@ -17,7 +17,7 @@ use super::{
     cached, no_static_query_id, push_name,
     state::{SessionState, push_state},
 };
-use crate::{name::LockName, session::ConnectionId, time::Timeout};
+use crate::{name::LockName, time::Timeout, value_types::ConnectionId};
 
 /// The server's response to a request for a lock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -12,7 +12,7 @@ use diesel::{
 use super::{Statement, backend::NamedLockBackend, cached, no_static_query_id, push_name};
 use crate::{
     name::LockName,
-    session::{ConnectionId, SessionInfo},
+    value_types::{ConnectionId, SessionInfo},
 };
 
 /// The holder of a lock, together with the identity and state of the session that sent the query.

@@ -7,7 +7,7 @@ use diesel::{
 };
 
 use super::{Statement, backend::NamedLockBackend, cached, no_static_query_id};
-use crate::{name::LockName, session::ConnectionId};
+use crate::{name::LockName, value_types::ConnectionId};
 
 /// A statement that kills the session that sends it.
 ///

@@ -7,7 +7,7 @@ use diesel::{
 };
 
 use super::{Statement, backend::NamedLockBackend, cached};
-use crate::session::ConnectionId;
+use crate::value_types::ConnectionId;
 
 /// Whether autocommit is on in a session, and in the server's default for new sessions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -22,6 +22,8 @@ mod bytes;
 pub(crate) mod classify;
 pub(crate) mod diagnostics;
 pub(crate) mod holder;
+#[cfg(feature = "job")]
+pub(crate) mod job_transaction;
 pub(crate) mod kill;
 pub(crate) mod leftovers;
 #[cfg(feature = "async")]
@@ -30,8 +32,6 @@ pub(crate) mod ping;
 pub(crate) mod read_only;
 pub(crate) mod release;
 pub(crate) mod several;
-#[cfg(feature = "job")]
-pub(crate) mod shared_transaction;
 pub(crate) mod slots;
 pub(crate) mod state;
 pub(crate) mod timeouts;

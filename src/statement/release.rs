@@ -7,7 +7,7 @@ use diesel::{
 };
 
 use super::{Statement, backend::NamedLockBackend, cached, push_name};
-use crate::{name::LockName, session::ConnectionId};
+use crate::{name::LockName, value_types::ConnectionId};
 
 /// The server's response to the release of a lock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -12,7 +12,7 @@ use super::{
     backend::NamedLockBackend,
     cached, push_name, release,
 };
-use crate::{name::LockName, session::ConnectionId};
+use crate::{name::LockName, value_types::ConnectionId};
 
 /// The maximum number of locks that one statement acquires or releases.
 pub(crate) const MAX_BATCH: usize = 10;

@@ -18,7 +18,7 @@ use crate::{
         family::{FamilyKind, MAX_SLOTS},
         slots::Slots,
     },
-    session::ConnectionId,
+    value_types::ConnectionId,
 };
 
 /// The server's response to a request for a slot.

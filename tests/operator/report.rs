@@ -39,7 +39,7 @@ fn a_mark_is_reported_only_if_its_migration_is_neither_running_nor_recorded() {
     assert_finding(&server_report(&mut conn).unwrap(), Topic::UnfinishedMigration, Severity::Warning, event);
 
     let is_reported = |conn: &mut _| !findings_on(&server_report(conn).unwrap(), Topic::UnfinishedMigration).is_empty();
-    let lock = LockName::for_migrations(&database.name).to_string();
+    let lock = LockName::hashed(&format!("diesel-migrations:{}", database.name)).to_string();
     let mut migrating = hold_elsewhere(&lock);
     assert!(!is_reported(&mut conn));
     release_lock(&mut migrating.conn, &lock);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use diesel_async::SimpleAsyncConnection;
-use diesel_named_lock::{LockName, nonblocking::NamedLock};
+use diesel_named_lock::{cli_support::migrations_lock, nonblocking::NamedLock};
 
 use crate::{exit_status, failure::Failure, options::InitOptions, output::print, server::Address};
 
@@ -36,7 +36,7 @@ pub async fn init(options: &InitOptions) -> Result<u8, Failure> {
 /// effect on our tables, and the application then records the migrations itself.
 async fn apply(address: &Address, sql: String) -> Result<(), Failure> {
     let database = address.database().ok_or_else(|| Failure::usage("the URL names no database for the tables"))?;
-    let lock = NamedLock::new(LockName::for_migrations(&database))?;
+    let lock = NamedLock::new(migrations_lock(&database))?;
     let failed =
         |error| Failure::unavailable(format!("the tables in `{database}` can't be created or upgraded: {error}"));
     let mut conn = address.connect().await?;

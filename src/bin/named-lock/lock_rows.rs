@@ -7,6 +7,7 @@ use std::{cmp::Reverse, time::Duration};
 
 use diesel_named_lock::{
     SessionInfo,
+    cli_support::excerpt,
     operator::{FamilyHolder, FamilyKind, GroupedLocks, LockFamily, LockState},
 };
 
@@ -127,10 +128,7 @@ fn activity(session: &SessionInfo) -> String {
         Some(sql) if sql.contains("GET_LOCK(") && sql.contains("CONNECTION_ID()") => {
             return "GET_LOCK(…)".to_owned();
         }
-        Some(sql) => match sql.char_indices().nth(MAX_STATEMENT_CHARS) {
-            Some((end, _)) => format!("{}…", &sql[..end]),
-            None => sql,
-        },
+        Some(sql) => excerpt(&sql, MAX_STATEMENT_CHARS),
     };
     match session.state_for.map(|time| time.as_secs()) {
         Some(seconds @ 2..) => format!("{text} ({seconds}s)"),

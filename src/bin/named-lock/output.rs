@@ -6,7 +6,7 @@ use std::{
 };
 
 use clap::error::{ContextKind, ContextValue};
-use diesel_named_lock::Escaped;
+use diesel_named_lock::cli_support::Escaped;
 use tokio::task::{JoinHandle, spawn_blocking};
 
 use crate::{exit_status, failure::Failure};

@@ -7,7 +7,6 @@ use std::any::Any;
 use super::script::{Exchange, OTHER, OWN, SECOND, Scripted, Server};
 use crate::{
     name::LockName,
-    session::ConnectionId,
     statement::{
         Statement,
         acquire::{self, GetLock, GetLockOnMysql, GetLockOrTryOnce},
@@ -21,6 +20,7 @@ use crate::{
         state::{SessionState, WithState},
         timeouts::{ReadTimeouts, Timeouts},
     },
+    value_types::ConnectionId,
 };
 
 /// The default `wait_timeout` of MySQL and MariaDB, in seconds.

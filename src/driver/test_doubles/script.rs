@@ -9,8 +9,7 @@ use diesel::{
 };
 
 use crate::{
-    driver::{Driver, status::TransactionStatus},
-    session::ConnectionId,
+    driver::{Driver, transaction_manager::TransactionStatus},
     statement::{
         Statement,
         backend::{FromRow, Sql, SqlQuery},
@@ -18,6 +17,7 @@ use crate::{
         timeouts::SetTimeouts,
         transaction::ROLLBACK,
     },
+    value_types::ConnectionId,
 };
 
 pub(crate) const OWN: ConnectionId = ConnectionId::new(7);

@@ -3,7 +3,7 @@
 //! `blocking` and `nonblocking` contain the public functions, and share the async code in the other modules.
 
 mod abandoned;
-mod alarm;
+pub(crate) mod alarm;
 #[cfg(feature = "blocking")]
 mod blocking;
 mod keys;

@@ -49,20 +49,11 @@ impl SingletonJob {
         async move { Ok(self.health(conn, limit).await?.alarms) }
     }
 
-    /// Returns the [`alarms`](Self::alarms) together with the job's status and the server's time. This method exists
-    /// for the `named-lock` program, and is not part of the public API.
-    #[doc(hidden)]
-    #[expect(clippy::manual_async_fn, reason = "`Send` is part of the signature, also for generic callers")]
-    pub fn health<C: AnyConnection>(
-        &self,
-        conn: &mut C,
-        limit: Duration,
-    ) -> impl Future<Output = Result<Health, JobError>> + Send {
-        async move {
-            let mut conn = poison_on_drop(conn);
-            let result = self.0.find_health::<Nonblocking, C>(&mut conn, limit).await;
-            disarm_poison(conn, result)
-        }
+    /// Returns the [`alarms`](Self::alarms) together with the job's status and the server's time.
+    pub(crate) async fn health<C: AnyConnection>(&self, conn: &mut C, limit: Duration) -> Result<Health, JobError> {
+        let mut conn = poison_on_drop(conn);
+        let result = self.0.find_health::<Nonblocking, C>(&mut conn, limit).await;
+        disarm_poison(conn, result)
     }
 
     /// Returns the entries of the job's keys whose last run has failed, is abandoned or is in progress. See the

@@ -19,7 +19,7 @@ use crate::{
     },
     lock::{NamedLock, owned::Owned},
     name::LockName,
-    session::ConnectionId,
+    value_types::ConnectionId,
 };
 
 /// A guard that holds a named lock and owns the connection.

@@ -17,14 +17,14 @@ use crate::{
     driver::{
         blocking::{Blocking, ready},
         connection::AnyConnection,
-        status::TransactionStatus,
+        transaction_manager::TransactionStatus,
     },
     error::{NamedLockError, guard::KeepAliveError},
     lock::watch::{Watch, watch_guard},
     name::{LockName, names::Names},
     nesting,
     section::kill::kill_own,
-    session::ConnectionId,
+    value_types::ConnectionId,
 };
 
 /// A guard whose connection is pinged by a background thread, to keep the session alive and to detect the loss of the

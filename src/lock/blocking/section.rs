@@ -25,7 +25,7 @@ use crate::{
         cache,
         connection::AnyConnection,
         hook,
-        status::TransactionStatus,
+        transaction_manager::TransactionStatus,
     },
     error::NamedLockError,
     lock::{NamedLock, owned::Owned},
@@ -40,8 +40,8 @@ use crate::{
         queries::{describe_holder, held_on},
         tracker::LockTracker,
     },
-    session::{ConnectionId, SessionInfo},
     statement::holder::ServerIncarnation,
+    value_types::{ConnectionId, SessionInfo},
 };
 
 /// A section that holds its locks, on a connection that it borrows or owns.
@@ -187,7 +187,7 @@ impl<P: BlockingAccess> ActiveSection<P> {
 
     /// Raises the section's idle limit to `limit`, but never beyond the session's original timeouts.
     #[cfg(feature = "migrations")]
-    pub(crate) fn raise_idle_limit(&mut self, limit: crate::session::IdleLimit) -> QueryResult<()> {
+    pub(crate) fn raise_idle_limit(&mut self, limit: crate::value_types::IdleLimit) -> QueryResult<()> {
         let (conn, tracker) = &mut *self.guarded;
         ready(tracker.raise_idle_limit::<Blocking, _>(conn.connection(), limit))
     }

@@ -7,7 +7,7 @@ use crate::{
         blocking::{Blocking, ready},
         connection::AnyConnection,
         prepared_transaction,
-        status::TransactionStatus,
+        transaction_manager::TransactionStatus,
     },
     error::NamedLockError,
     name::LockName,

@@ -22,7 +22,7 @@ use crate::{
         connection::nonblocking::{AnyConnection, NamedLockConnection},
         kind::Pooling,
         nonblocking::Nonblocking,
-        status::TransactionStatus,
+        transaction_manager::TransactionStatus,
     },
     lock::owned::Owned,
     section::{log_line, tracker::LockTracker},

@@ -21,7 +21,7 @@ use crate::{
     },
     lock::owned::Owned,
     name::LockName,
-    session::ConnectionId,
+    value_types::ConnectionId,
 };
 
 /// A guard that holds a named lock and owns the connection.

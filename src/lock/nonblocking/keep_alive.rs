@@ -23,7 +23,9 @@ use super::{
     work::catch_panic,
 };
 use crate::{
-    driver::{connection::nonblocking::AnyConnection, nonblocking::Nonblocking, status::TransactionStatus},
+    driver::{
+        connection::nonblocking::AnyConnection, nonblocking::Nonblocking, transaction_manager::TransactionStatus,
+    },
     error::guard::KeepAliveError,
     lock::{
         owned::Owned,
@@ -32,7 +34,7 @@ use crate::{
     name::{LockName, names::Names},
     nesting,
     section::kill::kill_own,
-    session::ConnectionId,
+    value_types::ConnectionId,
 };
 
 /// A guard whose connection is pinged by a background task, to keep the session alive and to detect the loss of the

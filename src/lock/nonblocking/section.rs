@@ -15,7 +15,9 @@ use super::{
 #[cfg(feature = "job")]
 use crate::driver::access::Reborrowed;
 use crate::{
-    driver::{close::Closable, idle_scope::IdleScope, nonblocking::Nonblocking, status::TransactionStatus},
+    driver::{
+        close::Closable, idle_scope::IdleScope, nonblocking::Nonblocking, transaction_manager::TransactionStatus,
+    },
     error::NamedLockError,
     lock::owned::Owned,
     name::names::Names,
@@ -24,7 +26,7 @@ use crate::{
         acquire::Request, kill::kill_own, log_line, outcome::Section, queries::describe_holder,
         replacement::needs_other_connection, tracker::LockTracker,
     },
-    session::{ConnectionId, SessionInfo},
+    value_types::{ConnectionId, SessionInfo},
 };
 
 /// A section that holds its locks, on a connection that it borrows or owns. The caller must end the section explicitly,

@@ -12,7 +12,9 @@ use super::{
     work::{AsyncWork, catch_panic},
 };
 use crate::{
-    driver::{connection::nonblocking::AnyConnection, nonblocking::Nonblocking, status::TransactionStatus},
+    driver::{
+        connection::nonblocking::AnyConnection, nonblocking::Nonblocking, transaction_manager::TransactionStatus,
+    },
     error::NamedLockError,
     name::LockName,
     nesting,

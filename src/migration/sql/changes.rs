@@ -4,7 +4,7 @@
 use diesel::{connection::SimpleConnection, result::QueryResult};
 
 use super::batch::{fail_if, holds, quote, read, send};
-use crate::{mark::TABLE, statement::transaction::COMMIT};
+use crate::{migration_mark::TABLE, statement::transaction::COMMIT};
 
 /// The variables that decide whether other servers receive the session's writes, each with the expression that reads
 /// it. If only a mark's insertion reached those servers, they would keep that mark. If only its deletion did, their

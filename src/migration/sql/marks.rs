@@ -1,4 +1,4 @@
-//! The statements that write and remove [marks](crate::mark).
+//! The statements that write and remove [marks](crate::migration_mark).
 
 use diesel::{connection::SimpleConnection, result::QueryResult};
 
@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     driver::retry::has_state,
-    mark::{Mark, TABLE},
+    migration_mark::{Mark, TABLE},
     statement::transaction::{COMMIT, OTHER_ENGINES, ROLLBACK},
 };
 

@@ -11,7 +11,7 @@ use diesel::{
 use diesel_migrations::{EmbeddedMigrations, FileBasedMigrations};
 
 use crate::{
-    mark::Step,
+    migration_mark::Step,
     statement::tokens::{UNREADABLE, is, tokens},
 };
 
@@ -19,9 +19,9 @@ use crate::{
 /// runs other SQL with `CALL` or `EXECUTE`.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct Outline {
-    /// Whether the [witness](crate::mark) could show that the file has committed nothing. It can't if the file begins
-    /// with DDL, which commits. Nor can it if the file may roll back Diesel's transaction, because later statements
-    /// would then commit although the witness is back.
+    /// Whether the [witness](crate::migration_mark) could show that the file has committed nothing. It can't if the
+    /// file begins with DDL, which commits. Nor can it if the file may roll back Diesel's transaction, because
+    /// later statements would then commit although the witness is back.
     pub(crate) needs_witness: bool,
     /// Whether the file may add a table or change its engine.
     pub(crate) may_change_engines: bool,

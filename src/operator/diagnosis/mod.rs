@@ -13,7 +13,7 @@ use super::{
     report::{Finding, Product, ServerReport, Severity, Topic},
     sql::facts::{Facts, OutdatedTable, Variables},
 };
-use crate::mark::{self, Mark};
+use crate::migration_mark::{self, Mark};
 
 /// We assume that a section may leave its connection unused for this long. The diagnosis warns about any idle timeout
 /// that is shorter.
@@ -142,7 +142,7 @@ fn outdated_tables(facts: &Facts) -> Vec<Finding> {
 fn unfinished_migrations(facts: &Facts) -> Vec<Finding> {
     let describe = |mark: &Mark| {
         let migration = format!("a migration (version {})", mark.version);
-        let [event, advice] = mark::describe(mark.step, &migration, mark.began(), &mark.clearing_statement());
+        let [event, advice] = migration_mark::describe(mark.step, &migration, mark.began(), &mark.clearing_statement());
         let meaning = format!("The application may fail to start, because {event}.");
         finding(Topic::UnfinishedMigration, Severity::Warning, meaning, format!("To repair it, {advice}"))
     };

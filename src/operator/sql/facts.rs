@@ -11,7 +11,7 @@ use diesel::{
 use super::{Privilege, Version, marks, query_optional, query_privileged, query_rows, version};
 use crate::{
     driver::{Driver, abort::is_abort},
-    mark::Mark,
+    migration_mark::Mark,
     operator::error::OperatorError,
 };
 

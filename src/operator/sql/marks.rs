@@ -1,11 +1,11 @@
-//! Finds the [marks](crate::mark) of unfinished migrations in the current database.
+//! Finds the [marks](crate::migration_mark) of unfinished migrations in the current database.
 
 use diesel::{QueryableByName, result::QueryResult, sql_types::Binary};
 
 use super::{facts::Variables, query_optional};
 use crate::{
     driver::Driver,
-    mark::{History, Mark, TABLE},
+    migration_mark::{History, Mark, TABLE},
     name::LockName,
     section::queries::who_holds,
 };

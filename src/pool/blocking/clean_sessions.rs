@@ -14,7 +14,7 @@ use crate::{
         connection::AnyConnection,
         proxysql,
         retry::query_with_retry,
-        status::TransactionStatus,
+        transaction_manager::TransactionStatus,
     },
     section::{clean::clean_session, log_line::TARGET},
     statement::{leftovers::Leftovers, transaction::ReadAutocommit},

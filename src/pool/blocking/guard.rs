@@ -23,7 +23,7 @@ use crate::{
         blocking::keep_alive::{self, WatchedGuard},
     },
     name::LockName,
-    session::ConnectionId,
+    value_types::ConnectionId,
 };
 
 /// A guard that holds a named lock and owns a connection of the pool.

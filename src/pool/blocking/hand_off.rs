@@ -24,8 +24,8 @@ use crate::{
         line,
     },
     section::{log_line::TARGET, outcome::Section, tracker::LockTracker},
-    session::ConnectionId,
     statement::holder::ServerIncarnation,
+    value_types::ConnectionId,
 };
 
 pub(super) type Turn<M> = line::Turn<LockName, HandOff<M>>;

@@ -30,7 +30,7 @@ use crate::{
         idle_limit::limit_idle_time,
         outcome::{Section, if_free},
     },
-    session::IdleLimit,
+    value_types::IdleLimit,
 };
 
 /// Runs sections on the connections of an `r2d2` pool, and lets many threads wait for a lock without each thread

@@ -22,8 +22,8 @@ use crate::{
         owned::Owned,
     },
     name::LockName,
-    session::ConnectionId,
     statement::backend::NamedLockBackend,
+    value_types::ConnectionId,
 };
 
 /// A guard that holds a named lock and owns a connection of the pool.

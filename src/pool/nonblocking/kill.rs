@@ -33,8 +33,8 @@ use crate::{
     },
     name::names::Names,
     section::{kill::kill_holder, queries::who_holds, tracker::LockTracker},
-    session::ConnectionId,
     statement::backend::NamedLockBackend,
+    value_types::ConnectionId,
 };
 
 /// How long a kill waits for a connection. After that, the session ends when its running statement finishes.

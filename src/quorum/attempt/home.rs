@@ -13,7 +13,7 @@ use diesel::r2d2::{ManageConnection, PooledConnection};
 
 use super::{Attempt, NotAcquired};
 use crate::{
-    driver::{blocking::Blocking, connection::AnyConnection, status::TransactionStatus},
+    driver::{blocking::Blocking, connection::AnyConnection, transaction_manager::TransactionStatus},
     error::NamedLockError,
     nesting::Origin,
     quorum::{

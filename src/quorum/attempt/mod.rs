@@ -30,8 +30,8 @@ use crate::{
     error::NamedLockError,
     lock::NamedLock,
     name::LockName,
-    session::{ConnectionId, IdleLimit},
     time::Deadline,
+    value_types::{ConnectionId, IdleLimit},
 };
 
 /// How long to wait for the next reply while releasing the lock. After this time, the `Attempt` stops waiting for any

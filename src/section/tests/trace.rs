@@ -2,8 +2,8 @@
 
 use crate::{
     driver::test_doubles::script::{Exchange, OTHER, OWN},
-    session::ConnectionId,
     statement::{acquire, release},
+    value_types::ConnectionId,
 };
 
 /// The recorded statements and responses of a section, in order, as they concern the lock `name`.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use diesel_named_lock::{
     LockName,
+    cli_support::health,
     nonblocking::job::{Alarm, JobError, SingletonJob},
 };
 use humantime::format_duration;
@@ -26,7 +27,7 @@ pub async fn check(server: &ServerOptions, name: &LockName, limit: Duration) -> 
 async fn judge(server: &ServerOptions, name: &LockName, limit: Duration) -> Result<(u8, String), Failure> {
     let mut conn = server.address()?.connect().await?;
     let job = SingletonJob::new(name)?;
-    let health = with_response_limit(job.health(&mut conn, limit)).await?.map_err(|error| match error {
+    let health = with_response_limit(health(&job, &mut conn, limit)).await?.map_err(|error| match error {
         JobError::NoLedger { .. } => Failure::no_ledger(format!("job `{name}`"), "SELECT"),
         error => error.into(),
     })?;

@@ -14,12 +14,12 @@ use diesel::QueryResult;
 use diesel_async::AsyncMysqlConnection;
 use diesel_named_lock::{
     GuardError, LockName, NamedLockError,
+    cli_support::{also_lock, fail_if_busy, next_common_token, shared_turnstile},
     nonblocking::{
         NamedLock,
         fence::{self, FenceError},
         job::{JobError, JobOutcome, SingletonJob},
     },
-    program::next_common_token,
 };
 use tokio::{sync::watch, task::JoinSet, time::Instant};
 
@@ -248,9 +248,9 @@ impl Attempt<'_> {
         lock: &NamedLock,
     ) -> Result<Result<(), RunError>, NotRun> {
         let job = job.clone().idle_limit(self.options.idle_limit);
-        let mut job = if self.is_trying { job.fail_if_busy() } else { job.wait_for_lock(self.time_left()) };
+        let mut job = if self.is_trying { fail_if_busy(job) } else { job.wait_for_lock(self.time_left()) };
         if let Some(lock) = self.options.lock_against_shared_runs() {
-            job = job.also_lock(lock);
+            job = also_lock(job, lock);
         }
         let mut has_command_failed = false;
         let outcome = job.run_with(conn, async |conn, run| {
@@ -335,10 +335,7 @@ impl Attempt<'_> {
         // tokens, applications that check them, and other releases of this program may use either counter. So a token
         // must exceed both counters, and must raise both.
         let token = match self.options.lock_against_shared_runs() {
-            Some(_) => {
-                let turnstile = LockName::new(format!("{held}:shared#wait")).map_err(Failure::usage)?;
-                next_common_token(conn, [held, &turnstile]).await
-            }
+            Some(_) => next_common_token(conn, [held, &shared_turnstile(held)]).await,
             None => fence::next_token(conn, held).await,
         };
         match token {

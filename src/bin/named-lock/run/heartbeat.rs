@@ -8,7 +8,7 @@
 use std::{future::pending, time::Duration};
 
 use diesel_async::AsyncMysqlConnection;
-use diesel_named_lock::{LockName, nonblocking::NamedLockExt, program::is_read_only};
+use diesel_named_lock::{LockName, cli_support::is_read_only, nonblocking::NamedLockExt};
 use tokio::{
     sync::{Notify, oneshot, watch},
     time::{Instant, timeout_at},

@@ -10,7 +10,7 @@ use diesel::{
 use diesel_async::{AsyncMysqlConnection, RunQueryDsl, SimpleAsyncConnection};
 use diesel_named_lock::{
     LockName,
-    program::{ACCEPT_TRANSPORT, is_read_only},
+    cli_support::{ACCEPT_TRANSPORT, is_read_only},
 };
 
 pub struct Session {

@@ -1,4 +1,4 @@
-//! The statements that show what has happened to [a job's transaction](crate::section::shared_transaction).
+//! The statements that show what has happened to [a job's transaction](crate::section::job_transaction).
 
 use std::collections::BTreeMap;
 

@@ -1,11 +1,11 @@
-//! Types that describe a server session: [`ConnectionId`], [`IdleLimit`] and [`SessionInfo`].
+//! The public value types that describe a server session: [`ConnectionId`], [`IdleLimit`] and [`SessionInfo`].
 
 use std::{
     fmt::{self, Write},
     time::Duration,
 };
 
-use crate::escape::Escaped;
+use crate::{escape::Escaped, excerpt::excerpt};
 
 /// The id of a session on its server, as returned by `CONNECTION_ID()` and accepted by `KILL`.
 ///
@@ -234,11 +234,7 @@ impl SessionInfo {
         }
         match &self.statement {
             None => write!(f, ", idle")?,
-            Some(statement) => {
-                let shown: String = statement.chars().take(SHOWN_CHARS).collect();
-                let more = if shown.len() < statement.len() { "…" } else { "" };
-                write!(f, ", running `{shown}{more}`")?;
-            }
+            Some(statement) => write!(f, ", running `{}`", excerpt(statement, SHOWN_CHARS))?,
         }
         if let Some(time) = self.state_for {
             write!(f, " for {}s", time.as_secs())?;

@@ -28,12 +28,12 @@ use crate::{
         Driver,
         out_of_sync::OutOfSync,
         retry::{RetryOn, batch_with_retry, has_state, query_with_retry, retry},
-        state::read_state,
+        state_query::read_state,
     },
     error::NamedLockError,
     statement::{
         diagnostics::{ErrorNumber, GET_DIAGNOSTICS, GET_LAST_DIAGNOSTICS, LastErrorNumber},
-        shared_transaction::{
+        job_transaction::{
             AUTOCOMMIT_OFF, Activity, CountOtherEngines, Counts, INCOMPLETE_ROLLBACK, NO_SAVEPOINT, ReadCounts,
             Savepoint,
         },
@@ -43,7 +43,7 @@ use crate::{
 
 /// The state of an open shared transaction.
 #[derive(Debug, Default)]
-pub(super) struct SharedTransaction {
+pub(super) struct JobTransaction {
     /// The session's counts when the transaction began. This is `None` if they could not be read, and once
     /// [`check_transaction`](LockTracker::check_transaction) has allowed the commit, which they would count too.
     counts: Option<Counts>,
@@ -63,7 +63,7 @@ pub(crate) enum Atomicity {
 impl LockTracker {
     /// Begins the transaction. Even if this fails, the caller must end the transaction before the release.
     pub(crate) async fn begin_transaction<D: Driver<C>, C>(&mut self, conn: &mut C) -> QueryResult<()> {
-        self.transaction = Some(SharedTransaction::default());
+        self.transaction = Some(JobTransaction::default());
         if self.began_with_autocommit() {
             batch_with_retry::<D, C>(conn, AUTOCOMMIT_OFF).await?;
         }
@@ -72,7 +72,7 @@ impl LockTracker {
             Err(error) if OutOfSync::is(&error) => return Err(error),
             counts => counts.ok().flatten(),
         };
-        self.transaction = Some(SharedTransaction { counts, may_be_stored: false });
+        self.transaction = Some(JobTransaction { counts, may_be_stored: false });
         let set = retry!(D, conn, RetryOn::UnknownError, self.send_savepoint::<D, C, false>(conn).await);
         set.map_err(|failed| failed.error)?;
         D::change_depth(conn, TransactionDepthChange::IncreaseDepth)
@@ -89,7 +89,7 @@ impl LockTracker {
         let requires_rollback = D::requires_rollback(conn);
         let is_same = retry!(D, conn, RetryOn::UnreadableError, self.release_savepoint::<D, C>(conn).await);
         if is_same.map_err(|failed| failed.error)? {
-            self.transaction = Some(SharedTransaction::default());
+            self.transaction = Some(JobTransaction::default());
             return if requires_rollback { Err(rolled_back()) } else { Ok(Atomicity::Atomic) };
         }
         let activity = self.activity::<D, C>(conn).await;
@@ -98,7 +98,7 @@ impl LockTracker {
         self.transaction.get_or_insert_default().may_be_stored = may_have_committed;
         let activity = activity?;
         if !requires_rollback && !activity.may_have_rolled_back() {
-            self.transaction = Some(SharedTransaction { counts: None, may_be_stored: true });
+            self.transaction = Some(JobTransaction { counts: None, may_be_stored: true });
             return Ok(Atomicity::CommittedEarly);
         }
         if may_have_committed {

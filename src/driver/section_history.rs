@@ -6,7 +6,7 @@ use super::{abort_counts::AbortCounts, open_transaction::Memory};
 use crate::name::{LockName, names::Names};
 
 #[derive(Default)]
-pub(crate) struct History {
+pub(crate) struct SectionHistory {
     pub(super) transactions: Memory,
     pub(crate) aborts: AbortCounts,
     /// Whether a section has found the server writable.
