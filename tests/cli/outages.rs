@@ -397,10 +397,13 @@ mod slow {
     }
 
     #[test]
-    fn the_jobs_subcommand_times_out_if_the_ledger_stays_locked() {
+    fn subcommands_time_out_and_leave_no_session_if_the_ledger_stays_locked() {
         let job = Job::new();
         let _backup = start_backup(&job.0, "WRITE");
-        let programs = ["", "--success-within 1h"].map(|options| job.start("jobs", options));
-        assert_eq!(programs.map(|mut program| program.status()), [69, 3]);
+        let calls = [("jobs", ""), ("jobs", "--success-within 1h"), ("make-due", ""), ("mark-done", "--once-for v1")];
+        let programs = calls.map(|(action, options)| job.start(action, options));
+        assert_eq!(programs.map(|mut program| program.status()), [69, 3, 69, 69]);
+        let sessions = format!("SELECT COUNT(*) AS number FROM {} WHERE DB = '{}'", process_list(), job.0.name);
+        wait_until("only the backup's session to remain", || number(&mut connect(), &sessions) == Some(1));
     }
 }

@@ -18,6 +18,7 @@ use crate::{
     failure::Failure,
     output::{one_line, print},
     server::{ServerOptions, with_response_limit},
+    sql::connect_for_ledger,
     table::table,
     values::{positional_name, positive_duration},
 };
@@ -59,7 +60,7 @@ pub async fn jobs(options: &JobsOptions) -> Result<u8, Failure> {
     if let (Some(name), Some(limit)) = (&options.name, options.success_within) {
         return check::check(&options.server, name, limit).await;
     }
-    let mut conn = options.server.address()?.connect().await?;
+    let mut conn = connect_for_ledger(&options.server).await?;
     let cursor = options.name.as_ref().map_or_else(LedgerCursor::all_jobs, |name| LedgerCursor::one_job(name.as_str()));
     match options.json {
         true => print_json(&mut conn, cursor).await?,

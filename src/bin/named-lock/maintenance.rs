@@ -15,6 +15,7 @@ use crate::{
     jobs::{format_time, next_page},
     output::print_line,
     server::{ServerOptions, with_response_limit},
+    sql::connect_for_ledger,
     values::{duration, period, period_start, positional_name},
 };
 
@@ -100,7 +101,7 @@ impl Target {
             Some(start) => job.for_period(start),
             None => job,
         };
-        Ok((job, subject, self.server.address()?.connect().await?))
+        Ok((job, subject, connect_for_ledger(&self.server).await?))
     }
 
     /// Returns a reminder if the job has keys and the user has named no key or period. A user who has forgotten the key

@@ -15,6 +15,7 @@ use crate::{
     failure::Failure,
     output::{monitoring_line, print},
     server::{ServerOptions, with_response_limit},
+    sql::connect_for_ledger,
 };
 
 /// Prints one line for the monitoring system, and returns the exit status.
@@ -25,7 +26,7 @@ pub async fn check(server: &ServerOptions, name: &LockName, limit: Duration) -> 
 }
 
 async fn judge(server: &ServerOptions, name: &LockName, limit: Duration) -> Result<(u8, String), Failure> {
-    let mut conn = server.address()?.connect().await?;
+    let mut conn = connect_for_ledger(server).await?;
     let job = SingletonJob::new(name)?;
     let health = with_response_limit(health(&job, &mut conn, limit)).await?.map_err(|error| match error {
         JobError::NoLedger { .. } => Failure::no_ledger(format!("job `{name}`"), "SELECT"),
