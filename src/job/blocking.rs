@@ -34,8 +34,9 @@ impl SingletonJob {
     /// Runs `work` if the job is due and is not running elsewhere. The call does not wait for another run to end,
     /// unless you set [`wait_for_lock`](Self::wait_for_lock).
     ///
-    /// If the work consists of SQL, use [`run_transaction`](Self::run_transaction), which also keeps a retry from
-    /// repeating it.
+    /// A run that fails or is killed has done a part of its work, and is then retried. If the work must not repeat, set
+    /// [`max_attempts(1)`](Self::max_attempts). For InnoDB SQL that leaves its transaction open, use
+    /// [`run_transaction`](Self::run_transaction) instead, which rolls such a run back.
     ///
     /// The start of the run is committed to the ledger before `work` is called, and its end is committed before the
     /// lock is released.
@@ -120,14 +121,15 @@ impl SingletonJob {
     /// success. After a crash or a lost connection at any moment, either both are stored or neither is. The work
     /// therefore takes effect **exactly once** for each period, key or interval, however often the job is retried.
     ///
+    /// **`run_transaction` is for InnoDB SQL that leaves its transaction open, and everything else belongs in
+    /// [`run`](Self::run)**, with [`max_attempts(1)`](Self::max_attempts) if it must not repeat. Use `run` for
+    /// `TRUNCATE` and other DDL, a procedure that commits or rolls back, a MyISAM table, or another system. As a safety
+    /// net, a failed run is [given up](crate::docs::jobs#a-partly-committed-run) if the server shows that some of its
+    /// writes may be stored. That check can miss writes, which a retry then repeats.
+    ///
     /// If `work` returns an error or panics, its writes are rolled back and the failure is recorded. A transaction that
     /// `work` begins becomes a savepoint. A job without a ledger has nothing to record, and runs `work` as
     /// [`NamedLock::run_transaction`](crate::NamedLock::run_transaction) does.
-    ///
-    /// The guarantee covers SQL on InnoDB tables that leaves the transaction open. Use [`run`](Self::run) for anything
-    /// else, such as `TRUNCATE`, a procedure that commits or rolls back, a MyISAM table, or another system. A failed
-    /// run is [given up](crate::docs::jobs#a-partly-committed-run) if the server shows that some of its writes may
-    /// be stored.
     ///
     /// While `work` runs, the session's `autocommit` is off, and the transaction has already written to the ledger. So
     /// send settings that a transaction forbids, such as `SET SESSION TRANSACTION` or `sql_log_bin`, before the call.
@@ -152,8 +154,8 @@ impl SingletonJob {
     /// Returns the errors of [`run`](Self::run), but [`JobError::CommitFailed`] instead of
     /// [`NotRecorded`](JobError::NotRecorded). Returns [`JobError::CommittedEarly`] instead of any other error
     /// if some writes of a failed run may be stored. If MySQL refuses a write with error 1785, a database error that
-    /// names the remedy replaces the error of `work`. For work that the guarantee covers, it is safe to call a job
-    /// with a ledger again after any error.
+    /// names the remedy replaces the error of `work`. If `work` is InnoDB SQL that leaves its transaction open, it is
+    /// safe to call a job with a ledger again after any error.
     pub fn run_transaction<C, T, E, F>(&self, conn: &mut C, work: F) -> Result<JobOutcome<T>, E>
     where
         C: AnyConnection,

@@ -240,9 +240,11 @@ impl SingletonJob {
     }
 
     /// Runs the job like [`run`](Self::run), and commits the writes of `work` in one transaction with the record of its
-    /// success, so that they take effect exactly once. See the blocking
-    /// [`SingletonJob::run_transaction`](crate::job::SingletonJob::run_transaction) for details. A run takes 24 round
-    /// trips, and two more for a period or a key.
+    /// success, so that they take effect exactly once.
+    ///
+    /// **`run_transaction` is for InnoDB SQL that leaves its transaction open, and everything else belongs in `run`.**
+    /// See the blocking [`SingletonJob::run_transaction`](crate::job::SingletonJob::run_transaction) for details. A run
+    /// takes 24 round trips, and two more for a period or a key.
     ///
     /// If the future is dropped, the session is [closed](crate::nonblocking#cancellation). The writes and the record
     /// are then either both stored or both rolled back.

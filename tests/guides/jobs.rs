@@ -20,7 +20,9 @@ use testkit::{
     proxy::Proxy,
 };
 
-use crate::copied::{bounded_run::run_for_at_most, front_page, interest, nightly, startup::every_few_minutes};
+use crate::copied::{
+    billing::bill, bounded_run::run_for_at_most, front_page, interest, nightly, startup::every_few_minutes,
+};
 
 const MIDNIGHT: u32 = 1_900_022_400;
 const HOUR: Duration = Duration::from_hours(1);
@@ -35,6 +37,38 @@ fn the_first_example_adds_the_interest_once_a_day() {
         conn.batch_execute(&format!("SET timestamp = {}", MIDNIGHT + hour * 3600)).unwrap();
         interest::tick(&mut conn).unwrap();
         assert_eq!(number(&mut database.connect(), "SELECT debt AS number FROM loans"), Some(debt));
+    }
+}
+
+#[test]
+fn each_wallet_is_billed_once_a_month_under_its_own_lock() {
+    let database = database();
+    let mut conn = database.connect();
+    conn.run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap();
+    conn.batch_execute("CREATE TABLE wallets (id INT KEY, balance INT); INSERT INTO wallets VALUES (1, 9), (2, 9)")
+        .unwrap();
+    for (month, wallet, balance) in [("2026-11", 1, 8), ("2026-11", 2, 8), ("2026-11", 1, 8), ("2026-12", 1, 7)] {
+        let _ = bill(&mut conn, month, wallet).unwrap();
+        let query = format!("SELECT balance AS number FROM wallets WHERE id = {wallet}");
+        assert_eq!(number(&mut database.connect(), &query), Some(balance));
+    }
+}
+
+#[test]
+fn only_the_sessions_isolation_level_applies_to_the_work_of_run_transaction() {
+    let database = database();
+    let (mut conn, mut other) = (database.connect(), database.connect());
+    conn.run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap();
+    conn.batch_execute("CREATE TABLE orders (id INT)").unwrap();
+    for (scope, sees_new_row) in [("", false), ("SESSION", true)] {
+        conn.batch_execute(&format!("SET {scope} TRANSACTION ISOLATION LEVEL READ COMMITTED")).unwrap();
+        let job = SingletonJob::new(unique_name("isolation")).unwrap().once_for("today");
+        let outcome = job.run_transaction(&mut conn, |conn| {
+            const COUNT: &str = "SELECT COUNT(*) AS number FROM orders";
+            let before = number(conn, COUNT);
+            other.batch_execute("INSERT INTO orders VALUES (1)").map(|()| number(conn, COUNT) > before)
+        });
+        assert_eq!(outcome, Ok(JobOutcome::Ran(sees_new_row)), "{scope}");
     }
 }
 

@@ -13,6 +13,13 @@ pub mod async_leader {
 
     include!("async_leader.rs");
 }
+pub mod billing {
+    fn charge(conn: &mut MysqlConnection, wallet: u32) -> QueryResult<usize> {
+        diesel::sql_query(format!("UPDATE wallets SET balance = balance - 1 WHERE id = {wallet}")).execute(conn)
+    }
+
+    include!("billing.rs");
+}
 pub mod bounded_run;
 pub mod committed;
 pub mod deadpool_pool;
@@ -182,6 +189,7 @@ fn each_copied_recipe_appears_verbatim_in_its_guide() {
     for (recipe, page) in [
         ("async_helper", "docs/async.md"),
         ("async_leader", "src/leadership/nonblocking.rs"),
+        ("billing", "docs/jobs.md"),
         ("bounded_run", "docs/jobs.md"),
         ("committed", "docs/transactions.md"),
         ("deadpool_pool", "docs/async.md"),
