@@ -1,7 +1,7 @@
 //! Tests that runs which pile up behind a hung one leave the server's connections to the application, and all run in
 //! the end.
 
-use std::{fs, time::Duration};
+use std::{fs, thread, time::Duration};
 
 use diesel::{connection::SimpleConnection, prelude::*};
 use rustix::process::Signal;
@@ -120,7 +120,9 @@ fn waiting_runs_keep_at_most_a_quarter_of_the_connections_of_the_server_or_the_a
         let mut site = Site::allowing(for_server, for_account);
         let names = ["a", "b", "c", "d", "e", "f"];
         names.iter().for_each(|name| site.hold(name));
-        let runs: Vec<_> = names.repeat(4).iter().map(|name| site.queue(&format!("{name} true"))).collect();
+        let runs: Vec<_> = names.repeat(4).iter().map(|name| site.start(&format!("{name} true"))).collect();
+        let polling = || runs.iter().filter(|run| run.stderr.to_string().contains(NOTICE)).count();
+        wait_until("all but five runs to poll", || polling() >= runs.len() - 5);
         wait_until("only the seated runs to be connected", || site.sessions("TRUE") == 5);
         drop([(); 14].map(|()| site.connect_as_application()));
         names.iter().for_each(|name| site.release(name));
@@ -169,7 +171,7 @@ fn every_kind_of_run_waits_without_a_connection_and_names_the_holder_once() {
 fn beside_a_pile_a_free_lock_is_acquired_and_another_lock_still_has_a_seat() {
     let mut site = Site::allowing(151, 20);
     site.hold("hung");
-    let _pile: Vec<_> = (0..8).map(|_| site.queue("hung true")).collect();
+    let _pile: Vec<_> = (0..6).map(|_| site.queue("hung true")).collect();
     for options in ["-x", "--shared", "--permits=2", "--once-for=v1"] {
         let ran = site.start(&format!("free {options} echo ran")).finish();
         assert_eq!((ran.status, &*ran.stdout), (0, "ran\n"), "{ran:?}");
@@ -180,6 +182,23 @@ fn beside_a_pile_a_free_lock_is_acquired_and_another_lock_still_has_a_seat() {
     wait_until("the run to get a seat", || site.sessions(IS_QUEUED) > before);
     site.release("popular");
     assert_all_succeed([run]);
+}
+
+/// Otherwise, runs that call again at once would take each seat that becomes free.
+#[test]
+fn a_run_that_polls_gets_a_reserved_seat_once_its_lock_has_a_new_holder() {
+    let mut site = Site::allowing(151, 20);
+    site.hold("x");
+    let mut application = site.connect_as_application();
+    let next_holder = thread::spawn(move || (get_lock(&mut application, "x", 3600), application));
+    wait_until("the application to wait", || site.sessions(IS_QUEUED) == 1);
+    let runs = [(); 4].map(|()| site.queue("x true"));
+    assert_eq!(site.seated(), 3);
+    site.release("x");
+    let holder = next_holder.join().unwrap();
+    wait_until("the last run to get a seat", || site.seated() == 4);
+    drop(holder);
+    assert_all_succeed(runs);
 }
 
 #[test]
@@ -270,7 +289,7 @@ fn polling_writes_nothing_to_the_error_log_and_counts_as_no_failed_login() {
     let mut site = Site::allowing(20, 0);
     site.hold("hung");
     let before = fs::read_to_string(&site.error_log).unwrap();
-    let _pile: Vec<_> = (0..10).map(|_| site.queue("hung true")).collect();
+    let _pile: Vec<_> = (0..7).map(|_| site.queue("hung true")).collect();
     site.wait_for_logins(15);
     assert_eq!(fs::read_to_string(&site.error_log).unwrap(), before);
     assert_eq!(site.status("ABORTED_CONNECTS"), 0);

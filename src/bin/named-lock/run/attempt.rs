@@ -13,7 +13,7 @@ use std::{
 use diesel::QueryResult;
 use diesel_async::AsyncMysqlConnection;
 use diesel_named_lock::{
-    GuardError, LockName, NamedLockError,
+    ConnectionId, GuardError, LockName, NamedLockError,
     cli_support::{also_lock, fail_if_busy, next_common_token, shared_turnstile},
     nonblocking::{
         NamedLock,
@@ -51,17 +51,21 @@ const ENDLESS: Duration = Duration::from_hours(10 * 365 * 24);
 /// lock while that run is starting.
 const JOB_DELAY: Duration = Duration::from_secs(10);
 
+/// A run reports that it has no seat only after this time, because a short queue is no sign that a job hangs.
+const BRIEF_WAIT: Duration = Duration::from_secs(1);
+
 /// The shortest time for which a run waits for a locked table, for example with `--no-wait`.
 const SHORTEST_TABLE_WAIT: Duration = Duration::from_secs(2);
 
 /// The state of the wait for the lock, which may span several attempts.
-#[derive(Clone, Copy)]
 pub struct Wait {
     pub start: Instant,
     /// Whether the previous attempt lost its connection after a long wait (see the module `retries`).
     pub was_disconnected: bool,
     /// Whether an earlier attempt has reported that the run has no seat.
     pub has_named_holder: bool,
+    /// The holder that the last try for a busy lock has found.
+    pub last_holder: Option<ConnectionId>,
 }
 
 /// Acquires the lock on `conn`, runs the command, and releases the lock. Returns the program's exit status, or the
@@ -72,11 +76,12 @@ pub async fn attempt(
     lock: &NamedLock,
     job: Option<&SingletonJob>,
     address: &Address,
-    wait: Wait,
+    wait: &mut Wait,
 ) -> Result<u8, NotRun> {
     let (phase, phases) = watch::channel(Phase::Waiting);
     // The server counts the idle limit in whole seconds.
     let idle_limit = Duration::from_secs(options.idle_limit.as_secs());
+    let is_trying = options.time_left(wait.start) != Some(Duration::ZERO);
     let job_work = OnceLock::new();
     let mut attempt = Attempt {
         options,
@@ -85,7 +90,7 @@ pub async fn attempt(
         phase: &phase,
         job_work: &job_work,
         idle_limit,
-        is_trying: options.time_left(wait.start) != Some(Duration::ZERO),
+        is_trying,
         seat: None,
         progress: JoinSet::new(),
         command_outcome: None,
@@ -121,7 +126,7 @@ pub async fn attempt(
 struct Attempt<'a> {
     options: &'a RunOptions,
     address: &'a Address,
-    wait: Wait,
+    wait: &'a mut Wait,
     phase: &'a watch::Sender<Phase>,
     /// The key or period that a job's command was started for.
     job_work: &'a OnceLock<Work>,
@@ -187,7 +192,7 @@ impl Attempt<'_> {
                 Err(error) if self.is_trying && error.is_cured_by_waiting() => error,
                 result => return self.conclude(conn, result).await,
             };
-            match self.take_seat(&mut conn, job.is_some()).await {
+            match self.take_seat(&mut conn, &busy, job.is_some()).await {
                 Ok(true) => {}
                 Ok(false) => return Err(self.leave_without_seat(conn, lock, busy).await),
                 Err(error) => return self.conclude(conn, Err(Failure::unavailable(error).into())).await,
@@ -195,9 +200,12 @@ impl Attempt<'_> {
         }
     }
 
-    /// Takes a seat, and prepares the session for waiting. Returns `false` if no seat is free.
-    async fn take_seat(&mut self, conn: &mut AsyncMysqlConnection, is_job: bool) -> QueryResult<bool> {
-        self.seat = Seat::take(conn, self.options.name()).await?;
+    /// Takes a seat after a try has failed with `busy`, and prepares the session for waiting. Returns `false` if no
+    /// seat is free.
+    async fn take_seat(&mut self, conn: &mut AsyncMysqlConnection, busy: &RunError, is_job: bool) -> QueryResult<bool> {
+        let holder = busy.holder();
+        let was_overtaken = mem::replace(&mut self.wait.last_holder, holder).is_some_and(|last| Some(last) != holder);
+        self.seat = Seat::take(conn, self.options.name(), was_overtaken).await?;
         self.is_trying = self.seat.is_none();
         if self.seat.is_some() && is_job {
             limit_table_waits(conn, self.table_wait()).await?;
@@ -214,7 +222,8 @@ impl Attempt<'_> {
             locks.extend(NamedLock::new(name));
         }
         let busy = self.failure(busy);
-        if !self.wait.has_named_holder && !self.options.quiet {
+        if !self.wait.has_named_holder && !self.options.quiet && self.wait.start.elapsed() >= BRIEF_WAIT {
+            self.wait.has_named_holder = true;
             waiting::report_no_seat(&mut conn, self.options.name(), &locks, &busy).await;
         }
         disconnect(conn).await;

@@ -66,7 +66,7 @@ pub async fn run(options: &RunOptions) -> Result<u8, Failure> {
         };
         let connected = Instant::now();
         let pause = match conn {
-            Ok(conn) => match attempt(conn, options, &lock, job.as_ref(), &address, retries.wait).await {
+            Ok(conn) => match attempt(conn, options, &lock, job.as_ref(), &address, &mut retries.wait).await {
                 Ok(status) => return Ok(status),
                 Err(not_run) => retries.after_attempt(not_run, connected.elapsed()),
             },

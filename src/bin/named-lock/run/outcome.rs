@@ -1,6 +1,6 @@
 //! The ways in which an attempt can end, and the messages for a run whose command has started.
 
-use diesel_named_lock::{LockName, NamedLockError, job::JobError};
+use diesel_named_lock::{ConnectionId, LockName, NamedLockError, job::JobError};
 
 use super::{heartbeat::CommandOutcome, options::RunOptions};
 use crate::{exit_status, failure::Failure, jobs::advice::Work, output::print_stderr};
@@ -46,6 +46,12 @@ pub enum RunError {
 }
 
 impl RunError {
+    /// Returns the session that held the lock after a timeout, if it is known.
+    pub fn holder(&self) -> Option<ConnectionId> {
+        let Self::Lock(NamedLockError::Timeout { holder, .. }) = self else { return None };
+        Some(holder.as_ref()?.connection_id)
+    }
+
     /// Returns whether a try has failed because a lock was busy, or perhaps because the ledger was locked.
     pub fn is_cured_by_waiting(&self) -> bool {
         matches!(

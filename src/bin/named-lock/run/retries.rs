@@ -23,11 +23,12 @@ const MAX_BACKOFF: Duration = Duration::from_secs(2);
 const LONG_WAIT: Duration = Duration::from_secs(20);
 
 /// The bounds of the longest pause between two polls, which grows with the time that the run has waited.
-const FIRST_PAUSE: Duration = Duration::from_secs(1);
+const FIRST_PAUSE: Duration = Duration::from_millis(200);
 const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 
-/// Each pause is longer by up to this multiple of the last poll's duration. Otherwise many runs would be connected at
-/// any moment if the server is overloaded, if the network is slow, or if each poll waits for a locked table.
+/// Each pause is longer by up to this multiple of the last poll's duration, but by no more than the run has waited.
+/// Otherwise many runs would be connected at any moment if the server is overloaded, if the network is slow, or if each
+/// poll waits for a locked table.
 const PAUSE_PER_POLL_TIME: u32 = 20;
 
 /// A run reports a full server only after this time, because a burst of runs can fill a server for a moment.
@@ -50,7 +51,7 @@ impl<'a> Retries<'a> {
     pub fn new(options: &'a RunOptions) -> Self {
         Self {
             options,
-            wait: Wait { start: Instant::now(), was_disconnected: false, has_named_holder: false },
+            wait: Wait { start: Instant::now(), was_disconnected: false, has_named_holder: false, last_holder: None },
             backoff: FIRST_BACKOFF,
             is_polling: false,
             was_down: false,
@@ -98,7 +99,7 @@ impl<'a> Retries<'a> {
     pub fn after_attempt(&mut self, not_run: NotRun, lasted: Duration) -> Result<Duration, NotRun> {
         match not_run {
             NotRun::NoSeat(busy) => {
-                (self.busy, self.was_down, self.wait.has_named_holder) = (Some(busy), false, true);
+                (self.busy, self.was_down) = (Some(busy), false);
                 Ok(self.poll_pause(lasted))
             }
             NotRun::Disconnected(failure) => {
@@ -145,7 +146,7 @@ impl<'a> Retries<'a> {
 }
 
 fn longest_pause(waited: Duration, poll_time: Duration) -> Duration {
-    (FIRST_PAUSE + waited / 2).min(LONGEST_PAUSE) + poll_time * PAUSE_PER_POLL_TIME
+    (FIRST_PAUSE + waited / 4).min(LONGEST_PAUSE) + waited.min(poll_time * PAUSE_PER_POLL_TIME)
 }
 
 #[cfg(test)]
@@ -156,6 +157,6 @@ mod tests {
     fn the_pause_grows_with_the_wait_up_to_a_limit_and_is_longer_after_a_slow_poll() {
         let pause = |(waited, poll_time)| longest_pause(Duration::from_secs(waited), Duration::from_secs(poll_time));
         let pauses = [(0, 0), (10, 0), (86_400, 0), (10, 1), (86_400, 1)].map(pause);
-        assert_eq!(pauses, [1, 6, 30, 26, 50].map(Duration::from_secs));
+        assert_eq!(pauses, [200, 2_700, 30_000, 12_700, 50_000].map(Duration::from_millis));
     }
 }
