@@ -66,6 +66,8 @@ pub struct Wait {
     pub has_named_holder: bool,
     /// The holder that the last try for a busy lock has found.
     pub last_holder: Option<ConnectionId>,
+    /// Whether that holder differs from the one that the try before it has found.
+    pub was_overtaken: bool,
 }
 
 /// Acquires the lock on `conn`, runs the command, and releases the lock. Returns the program's exit status, or the
@@ -204,8 +206,9 @@ impl Attempt<'_> {
     /// seat is free.
     async fn take_seat(&mut self, conn: &mut AsyncMysqlConnection, busy: &RunError, is_job: bool) -> QueryResult<bool> {
         let holder = busy.holder();
-        let was_overtaken = mem::replace(&mut self.wait.last_holder, holder).is_some_and(|last| Some(last) != holder);
-        self.seat = Seat::take(conn, self.options.name(), was_overtaken).await?;
+        self.wait.was_overtaken =
+            mem::replace(&mut self.wait.last_holder, holder).is_some_and(|last| Some(last) != holder);
+        self.seat = Seat::take(conn, self.options.name(), self.wait.was_overtaken).await?;
         self.is_trying = self.seat.is_none();
         if self.seat.is_some() && is_job {
             limit_table_waits(conn, self.table_wait()).await?;

@@ -26,6 +26,9 @@ const LONG_WAIT: Duration = Duration::from_secs(20);
 const FIRST_PAUSE: Duration = Duration::from_millis(200);
 const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 
+/// The shortest pause, for a run whose time is running out.
+const URGENT_PAUSE: Duration = Duration::from_millis(25);
+
 /// Each pause is longer by up to this multiple of the last poll's duration, but by no more than the run has waited.
 /// Otherwise many runs would be connected at any moment if the server is overloaded, if the network is slow, or if each
 /// poll waits for a locked table.
@@ -51,7 +54,13 @@ impl<'a> Retries<'a> {
     pub fn new(options: &'a RunOptions) -> Self {
         Self {
             options,
-            wait: Wait { start: Instant::now(), was_disconnected: false, has_named_holder: false, last_holder: None },
+            wait: Wait {
+                start: Instant::now(),
+                was_disconnected: false,
+                has_named_holder: false,
+                last_holder: None,
+                was_overtaken: false,
+            },
             backoff: FIRST_BACKOFF,
             is_polling: false,
             was_down: false,
@@ -136,7 +145,8 @@ impl<'a> Retries<'a> {
     /// Switches to polling, and returns the pause after a poll that was connected for the time `lasted`.
     fn poll_pause(&mut self, lasted: Duration) -> Duration {
         self.is_polling = true;
-        let longest = longest_pause(self.wait.start.elapsed(), lasted);
+        let left = self.options.time_left(self.wait.start).filter(|_| self.wait.was_overtaken);
+        let longest = longest_pause(self.wait.start.elapsed(), lasted, left);
         longest - random_up_to(longest / 2)
     }
 
@@ -145,8 +155,11 @@ impl<'a> Retries<'a> {
     }
 }
 
-fn longest_pause(waited: Duration, poll_time: Duration) -> Duration {
-    (FIRST_PAUSE + waited / 4).min(LONGEST_PAUSE) + waited.min(poll_time * PAUSE_PER_POLL_TIME)
+/// `left` is the time until `--timeout` expires, if other runs are acquiring the lock meanwhile. The run then polls
+/// more often as its time runs out, so that it gets a seat before newer runs do.
+fn longest_pause(waited: Duration, poll_time: Duration, left: Option<Duration>) -> Duration {
+    let limit = left.map_or(LONGEST_PAUSE, |left| (left / 32).clamp(URGENT_PAUSE, LONGEST_PAUSE));
+    (FIRST_PAUSE + waited / 4).min(limit) + waited.min(poll_time * PAUSE_PER_POLL_TIME)
 }
 
 #[cfg(test)]
@@ -155,8 +168,15 @@ mod tests {
 
     #[test]
     fn the_pause_grows_with_the_wait_up_to_a_limit_and_is_longer_after_a_slow_poll() {
-        let pause = |(waited, poll_time)| longest_pause(Duration::from_secs(waited), Duration::from_secs(poll_time));
+        let pause =
+            |(waited, poll_time)| longest_pause(Duration::from_secs(waited), Duration::from_secs(poll_time), None);
         let pauses = [(0, 0), (10, 0), (86_400, 0), (10, 1), (86_400, 1)].map(pause);
         assert_eq!(pauses, [200, 2_700, 30_000, 12_700, 50_000].map(Duration::from_millis));
+    }
+
+    #[test]
+    fn the_pause_of_an_overtaken_run_shrinks_as_its_time_runs_out() {
+        let pause = |left| longest_pause(Duration::from_hours(1), Duration::ZERO, Some(Duration::from_secs(left)));
+        assert_eq!([3600, 32, 0].map(pause), [30_000, 1_000, 25].map(Duration::from_millis));
     }
 }
