@@ -66,7 +66,7 @@ pub struct Wait {
     pub has_named_holder: bool,
     /// The holder that the last try for a busy lock has found.
     pub last_holder: Option<ConnectionId>,
-    /// Whether that holder differs from the one that the try before it has found.
+    /// Whether any two tries in a row have found different holders.
     pub was_overtaken: bool,
 }
 
@@ -206,7 +206,7 @@ impl Attempt<'_> {
     /// seat is free.
     async fn take_seat(&mut self, conn: &mut AsyncMysqlConnection, busy: &RunError, is_job: bool) -> QueryResult<bool> {
         let holder = busy.holder();
-        self.wait.was_overtaken =
+        self.wait.was_overtaken |=
             mem::replace(&mut self.wait.last_holder, holder).is_some_and(|last| Some(last) != holder);
         self.seat = Seat::take(conn, self.options.name(), self.wait.was_overtaken).await?;
         self.is_trying = self.seat.is_none();

@@ -22,11 +22,11 @@ const MAX_BACKOFF: Duration = Duration::from_secs(2);
 /// The run then reconnects, even without `--timeout`.
 const LONG_WAIT: Duration = Duration::from_secs(20);
 
-/// The bounds of the longest pause between two polls, which grows with the time that the run has waited.
-const FIRST_PAUSE: Duration = Duration::from_millis(200);
+/// The bounds of the pause between two polls, which grows with the time that the run has waited.
+const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 
-/// The shortest pause, for a run whose time is running out.
+/// The shortest pause, for a run that was overtaken and whose time is running out.
 const URGENT_PAUSE: Duration = Duration::from_millis(25);
 
 /// Each pause is longer by up to this multiple of the last poll's duration, but by no more than the run has waited.
@@ -155,11 +155,11 @@ impl<'a> Retries<'a> {
     }
 }
 
-/// `left` is the time until `--timeout` expires, if other runs are acquiring the lock meanwhile. The run then polls
+/// `left` is the time until `--timeout` expires, if other runs have overtaken this one. The run then polls
 /// more often as its time runs out, so that it gets a seat before newer runs do.
 fn longest_pause(waited: Duration, poll_time: Duration, left: Option<Duration>) -> Duration {
     let limit = left.map_or(LONGEST_PAUSE, |left| (left / 32).clamp(URGENT_PAUSE, LONGEST_PAUSE));
-    (FIRST_PAUSE + waited / 4).min(limit) + waited.min(poll_time * PAUSE_PER_POLL_TIME)
+    (FIRST_PAUSE + waited / 2).min(limit) + waited.min(poll_time * PAUSE_PER_POLL_TIME)
 }
 
 #[cfg(test)]
@@ -171,7 +171,7 @@ mod tests {
         let pause =
             |(waited, poll_time)| longest_pause(Duration::from_secs(waited), Duration::from_secs(poll_time), None);
         let pauses = [(0, 0), (10, 0), (86_400, 0), (10, 1), (86_400, 1)].map(pause);
-        assert_eq!(pauses, [200, 2_700, 30_000, 12_700, 50_000].map(Duration::from_millis));
+        assert_eq!(pauses, [1, 6, 30, 16, 50].map(Duration::from_secs));
     }
 
     #[test]
