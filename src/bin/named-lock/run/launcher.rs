@@ -55,7 +55,7 @@ fn run_supervisor() -> io::Result<u8> {
     let mut command = this_program();
     command.arg0(SUPERVISOR_NAME).args(env::args_os().skip(1)).env(LAUNCHER, process::id().to_string());
     let supervisor = Pid::from_child(&command.spawn()?);
-    let mut early = EarlySignals::until_now();
+    let mut early = EarlySignals::until_now(Vec::new());
     // Handle the signals on the main thread, to which the kernel delivers them. Another thread could look for a
     // duplicate of a signal while the main thread has yet to run the duplicate's handler.
     let stop = scopeguard::guard(signals.handle(), |signals| signals.close());

@@ -110,9 +110,9 @@ static RECEIVED: LazyLock<[(Signal, Arc<AtomicBool>); 4]> =
 pub struct EarlySignals(Vec<Signal>);
 
 impl EarlySignals {
-    /// Call this right after starting the child.
-    pub fn until_now() -> Self {
-        Self(received().collect())
+    /// Call this right after starting the child. `missed` lists signals that are known to have preceded the fork.
+    pub fn until_now(missed: Vec<Signal>) -> Self {
+        Self(received().chain(missed.into_iter().filter(|signal| TERMINATING.contains(signal))).collect())
     }
 
     /// Returns whether this is the first report of an early `signal`.
@@ -130,21 +130,28 @@ pub struct Signals(SignalsInfo<WithOrigin>);
 impl Signals {
     /// Installs the signal handlers. From then on, the caught signals are queued instead of ending this process.
     pub fn catch() -> io::Result<Self> {
-        let is_wanted = not_ignored();
-        let caught = passed_on().filter(is_wanted);
-        let signals = SignalsInfo::new(caught.chain([Signal::CHILD]).map(Signal::as_raw))?;
-        for (signal, received) in RECEIVED.iter().filter(|(signal, _)| is_wanted(signal)) {
-            signal_hook::flag::register(signal.as_raw(), received.clone())?;
-        }
-        Ok(Self(signals))
+        Self::catch_with([])
     }
 
     /// Like [`Self::catch`], but also catches the signals that only the launcher sends.
     pub fn catch_in_supervisor() -> io::Result<Self> {
-        let signals = Self::catch()?;
-        let mut reports = SUBSTITUTES.iter().map(|(_, substitute)| substitute).chain([&KEYBOARD_INTERRUPT]);
-        reports.try_for_each(|signal| signals.0.add_signal(signal.as_raw()))?;
-        Ok(signals)
+        Self::catch_with(SUBSTITUTES.into_iter().map(|(_, substitute)| substitute).chain([KEYBOARD_INTERRUPT]))
+    }
+
+    fn catch_with(reports: impl IntoIterator<Item = Signal>) -> io::Result<Self> {
+        static IS_FIRST_CALL: AtomicBool = AtomicBool::new(true);
+        let is_wanted = not_ignored();
+        let signals = SignalsInfo::new(reports.into_iter().chain([Signal::CHILD]).map(Signal::as_raw))?;
+        // A request to stop must be both queued and flagged, or it could be lost. Until both handlers are installed, it
+        // ends this process as usual, which has no child to attend to before the first call.
+        let ends_process = Arc::new(AtomicBool::new(IS_FIRST_CALL.swap(false, SeqCst)));
+        for (signal, received) in RECEIVED.iter().filter(|(signal, _)| is_wanted(signal)) {
+            signal_hook::flag::register_conditional_default(signal.as_raw(), ends_process.clone())?;
+            signal_hook::flag::register(signal.as_raw(), received.clone())?;
+        }
+        passed_on().filter(is_wanted).try_for_each(|signal| signals.add_signal(signal.as_raw()))?;
+        ends_process.store(false, SeqCst);
+        Ok(Self(signals))
     }
 
     /// Returns a handle with which another thread can end [`Self::for_each`].

@@ -109,11 +109,10 @@ impl<'a> SupervisedCommand<'a> {
     async fn start(options: &'a RunOptions, variables: &Variables, mut witness: Witness) -> Result<Self, Failure> {
         let (descendants, words) = (Descendants::in_this_session(), options.command());
         let (group, terminal) = (process(getpid()).map(|own| own.group), File::open("/dev/tty").ok());
-        // Wait until the witness has set its traps, and discard its reports, because the command has missed those
-        // signals.
-        witness.catch_up().await;
+        // Wait until the witness has set its traps. The command has missed the signals that it reports now.
+        let missed = witness.catch_up().await;
         let command = command::start(&words, variables)?;
-        let early_signals = EarlySignals::until_now();
+        let early_signals = EarlySignals::until_now(missed);
         witness.guard(command).await;
         Ok(Self {
             options,
