@@ -32,10 +32,10 @@ use crate::{
     },
     error::NamedLockError,
     statement::{
-        diagnostics::{ErrorNumber, GET_DIAGNOSTICS, GET_LAST_DIAGNOSTICS, LastErrorNumber},
+        diagnostics::{ErrorNumber, GET_DIAGNOSTICS, GET_LAST_DIAGNOSTICS, LastErrorNumber, NOT_RECORDED},
         job_transaction::{
-            AUTOCOMMIT_OFF, Activity, CountOtherEngines, Counts, INCOMPLETE_ROLLBACK, NO_SAVEPOINT, ReadCounts,
-            Savepoint,
+            AUTOCOMMIT_OFF, Activity, CANNOT_PREPARE, CountOtherEngines, Counts, INCOMPLETE_ROLLBACK, NO_SAVEPOINT,
+            ReadCounts, Savepoint,
         },
         transaction::AUTOCOMMIT_ON,
     },
@@ -49,6 +49,8 @@ pub(super) struct JobTransaction {
     counts: Option<Counts>,
     /// Whether `check_transaction` has found that some of the closure's writes may be stored.
     may_be_stored: bool,
+    /// Whether the server has refused to prepare the savepoint, as MariaDB 10.5 does.
+    needs_text: bool,
 }
 
 /// How the writes of a closure that has lost none of them are committed.
@@ -72,8 +74,12 @@ impl LockTracker {
             Err(error) if OutOfSync::is(&error) => return Err(error),
             counts => counts.ok().flatten(),
         };
-        self.transaction = Some(JobTransaction { counts, may_be_stored: false });
-        let set = retry!(D, conn, RetryOn::UnknownError, self.send_savepoint::<D, C, false>(conn).await);
+        self.transaction = Some(JobTransaction { counts, ..JobTransaction::default() });
+        let mut set = retry!(D, conn, RetryOn::UnknownError, self.send_savepoint::<D, C, false>(conn).await);
+        if set.as_ref().is_err_and(|failed| matches!(failed.number, Some(CANNOT_PREPARE | NOT_RECORDED))) {
+            self.transaction.get_or_insert_default().needs_text = true;
+            set = retry!(D, conn, RetryOn::UnknownError, self.send_savepoint::<D, C, false>(conn).await);
+        }
         set.map_err(|failed| failed.error)?;
         D::change_depth(conn, TransactionDepthChange::IncreaseDepth)
     }
@@ -98,7 +104,7 @@ impl LockTracker {
         self.transaction.get_or_insert_default().may_be_stored = may_have_committed;
         let activity = activity?;
         if !requires_rollback && !activity.may_have_rolled_back() {
-            self.transaction = Some(JobTransaction { counts: None, may_be_stored: true });
+            self.transaction = Some(JobTransaction { may_be_stored: true, ..JobTransaction::default() });
             return Ok(Atomicity::CommittedEarly);
         }
         if may_have_committed {
@@ -179,7 +185,8 @@ impl LockTracker {
     /// Prepares the statement if that is possible and saves round trips. A C client library takes three for a text.
     async fn send_savepoint<D: Driver<C>, C, const RELEASES: bool>(&self, conn: &mut C) -> QueryResult<()> {
         let is_mariadb = self.state.is_some_and(|state| state.in_transaction.is_some());
-        match is_mariadb && !D::uses_mysql_async() {
+        let needs_text = self.transaction.as_ref().is_some_and(|transaction| transaction.needs_text);
+        match is_mariadb && !needs_text && !D::uses_mysql_async() {
             true => D::execute(conn, Savepoint::<RELEASES>).await,
             false => D::batch(conn, Savepoint::<RELEASES>::SQL).await,
         }

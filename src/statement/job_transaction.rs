@@ -34,6 +34,9 @@ impl<const RELEASES: bool> QueryId for Savepoint<RELEASES> {
     const HAS_STATIC_QUERY_ID: bool = true;
 }
 
+/// The error number for a statement that the server can't prepare.
+pub(crate) const CANNOT_PREPARE: i32 = 1295;
+
 /// The SQLSTATE with which the release of a savepoint fails if that savepoint does not exist.
 pub(crate) const NO_SAVEPOINT: &str = "42000";
 

@@ -287,6 +287,9 @@ fn a_hook_that_panics_during_the_commit_does_not_leave_autocommit_off() {
 
 #[test]
 fn a_run_takes_25_round_trips_on_mariadb_and_29_on_mysql_and_two_more_if_the_job_row_is_updated_afterwards() {
+    if server().version().starts_with("10.5.") {
+        return skip("a server other than MariaDB 10.5, which can't prepare a savepoint");
+    }
     let database = database_with_invoices();
     let mut conn = database.connect();
     let mut cost = |job: &SingletonJob| {
