@@ -85,7 +85,7 @@ fn last_run(period: &Option<Range<SystemTime>>) -> String {
 
 /// A job's alarms, with the facts from which the job itself was judged.
 #[derive(Debug)]
-#[cfg_attr(not(feature = "async"), expect(dead_code, reason = "only the program reports the facts"))]
+#[cfg_attr(not(feature = "cli"), expect(dead_code, reason = "only the program reports the facts"))]
 pub struct Health {
     pub alarms: Vec<Alarm>,
     pub last_run: Option<JobStatus>,
