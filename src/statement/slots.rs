@@ -184,11 +184,11 @@ pub(crate) struct TakeSlot<'a> {
 }
 
 impl TakeSlot<'_> {
-    /// Returns the slot of each attempt. As in [`Enter`], the last slot is repeated to fill one of three sizes, so that
-    /// a connection caches only a few variants of the statement.
+    /// Returns the slot of each attempt. The last slot is repeated until the number of attempts is a power of two, so
+    /// that a connection caches only a few variants of the statement.
     fn attempts(&self) -> impl Iterator<Item = usize> {
         let count = self.candidates.len();
-        let size = [4, 16].into_iter().find(|&size| count <= size).unwrap_or(MAX_SLOTS as usize);
+        let size = count.next_power_of_two().max(4);
         (0..size).map(move |attempt| self.candidates[attempt.min(count - 1)])
     }
 }
