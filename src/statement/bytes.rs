@@ -23,6 +23,16 @@ pub(crate) fn push_bytes<'b, DB: NamedLockBackend>(out: &mut AstPass<'_, 'b, DB>
     Ok(())
 }
 
+/// The two hexadecimal digits of each byte. A section binds its name five times, so a look-up is worth its table.
+const DIGITS_OF_BYTE: [[u8; 2]; 256] = {
+    let (digits, mut table, mut byte) = (b"0123456789ABCDEF", [[0; 2]; 256], 0);
+    while byte < table.len() {
+        table[byte] = [digits[byte / 16], digits[byte % 16]];
+        byte += 1;
+    }
+    table
+};
+
 struct Hex;
 
 impl HasSqlType<Hex> for Mysql {
@@ -44,7 +54,7 @@ impl<DB: NamedLockBackend> ToSql<Hex, DB> for [u8] {
         let mut digits = [[0; 2]; 192];
         for chunk in self.chunks(digits.len()) {
             for (pair, byte) in digits.iter_mut().zip(chunk) {
-                *pair = [byte >> 4, byte & 15].map(|half| b"0123456789ABCDEF"[usize::from(half)]);
+                *pair = DIGITS_OF_BYTE[usize::from(*byte)];
             }
             out.write_all(digits[..chunk.len()].as_flattened())?;
         }
