@@ -161,7 +161,7 @@ fn every_kind_of_run_waits_without_a_connection_and_names_the_holder_once() {
     for mut run in runs {
         let ended = run.finish();
         assert_eq!((ended.status, &*ended.stdout), (0, "ran\n"), "{ended:?}");
-        [NOTICE, &holder, " -n "].iter().for_each(|part| assert_one_message(&ended.stderr, part));
+        [NOTICE, &holder, " -n ", "connection limit"].iter().for_each(|part| assert_one_message(&ended.stderr, part));
         assert_short(&ended.stderr);
     }
     assert_all_succeed([seated]);

@@ -55,7 +55,7 @@ pub async fn report_no_seat(conn: &mut AsyncMysqlConnection, name: &LockName, lo
     }
     spawn_print_stderr(format!(
         "waiting for `{name}` without a connection, because too many runs wait on the server; {obstacle}; check \
-         whether a job hangs, and add -n to skip a run while its lock is busy"
+         whether a job hangs; add -n to skip such runs, or raise the connection limit"
     ));
 }
 
