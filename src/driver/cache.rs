@@ -130,10 +130,10 @@ fn probe<C: AnyConnection, const KEY: u8>(conn: &mut C, first: Probe<KEY>) -> Op
 /// Returns whether the statement cache is enabled.
 ///
 /// The two statements have the same cache key. With a cache, `first` is therefore executed twice and affects no row.
-/// Without a cache, the `SELECT` is executed and affects one row.
+/// Without a cache, the `SELECT` is executed and affects one row. MySQL 5.7 rejects it without `FROM DUAL`.
 fn is_on<C: AnyConnection, const KEY: u8>(conn: &mut C, first: Probe<KEY>) -> QueryResult<bool> {
     conn.execute_returning_count(&first)?;
-    Ok(conn.execute_returning_count(&Probe::<KEY>("SELECT 1 LIMIT 1 INTO @diesel_named_lock_probe"))? == 0)
+    Ok(conn.execute_returning_count(&Probe::<KEY>("SELECT 1 FROM DUAL LIMIT 1 INTO @diesel_named_lock_probe"))? == 0)
 }
 
 /// A statement whose cache key depends only on `KEY`, and not on its SQL.
