@@ -244,6 +244,10 @@ pub enum NamedLockError {
     ///
     /// The writes before that error were rolled back. If the server has ended the transaction, the closure's **later
     /// writes have been committed one by one**, unless autocommit is off, so a retry could repeat them.
+    ///
+    /// When in doubt, the crate returns this error although nothing was rolled back. For example, it does so if a
+    /// closure ignores a lock wait timeout and then runs DDL, in a session with snapshot isolation whose messages are
+    /// not in English.
     #[error(
         "transaction on named lock `{name}` has failed, because its closure ignored a deadlock, another error that \
          ends a transaction, or a failed rollback: earlier writes were rolled back, but later writes may be stored; \

@@ -164,8 +164,22 @@ fn ignore_timeout(server: &Server, setting: &str, last: &str) -> (Result<(), Nam
 /// After DDL, no transaction is open, although nothing was rolled back.
 #[test]
 fn by_default_a_transaction_commits_if_its_closure_ignores_a_timeout() {
-    for (setting, last) in [("DO 0", "DO 0"), ("DO 0", DDL), (GERMAN, "DO 0"), (GERMAN, DDL)] {
+    for (setting, last) in [("DO 0", "DO 0"), ("DO 0", DDL), (GERMAN, "DO 0")] {
         assert_matches!(ignore_timeout(server(), setting, last), (Ok(()), true), "{setting}, {last}");
+    }
+}
+
+/// After DDL, only the English text of the error tells a timeout from an outdated snapshot. Snapshot isolation is on by
+/// default in MariaDB 11.8.
+#[test]
+fn in_another_language_a_timeout_before_ddl_counts_as_a_rollback_only_under_snapshot_isolation() {
+    let without = "SET SESSION innodb_snapshot_isolation = OFF";
+    let has_setting = connect().batch_execute(without).is_ok();
+    let setting = if has_setting { &format!("{without}; {GERMAN}") } else { GERMAN };
+    assert_matches!(ignore_timeout(server(), setting, DDL), (Ok(()), true));
+    if has_setting {
+        let outcome = ignore_timeout(server(), &format!("{SNAPSHOT_ISOLATION}; {GERMAN}"), DDL);
+        assert_matches!(outcome, (Err(NamedLockError::TransactionAborted { .. }), true));
     }
 }
 
