@@ -33,6 +33,7 @@ mod output;
 mod quorum;
 mod run;
 mod server;
+mod signal_mask;
 mod sql;
 mod table;
 mod top;

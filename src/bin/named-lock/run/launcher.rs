@@ -39,6 +39,8 @@ const SUPERVISOR_NAME: &str = "lock-supervisor";
 /// `supervise`, and the launcher starts the supervisor and waits for it. On systems other than Linux, this process
 /// calls `supervise` directly.
 pub fn launch(supervise: impl FnOnce() -> Result<u8, Failure>) -> Result<u8, Failure> {
+    signals::flag_stop_requests()
+        .map_err(|error| Failure::unavailable(format!("signals can't be handled: {error}")))?;
     adopt_orphans();
     let status = match env::var(LAUNCHER) {
         _ if !cfg!(target_os = "linux") => supervise()?,

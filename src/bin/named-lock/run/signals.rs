@@ -21,7 +21,7 @@ use signal_hook::{
 };
 
 use super::processes::{descends_from, process};
-use crate::exit_status;
+use crate::{exit_status, signal_mask::without_signals};
 
 /// The signal with which the launcher process reports Ctrl-C to the supervisor process. Processes ignore SIGURG by
 /// default, and so does the supervisor if any other process sends it.
@@ -103,6 +103,21 @@ impl Event {
 static RECEIVED: LazyLock<[(Signal, Arc<AtomicBool>); 4]> =
     LazyLock::new(|| TERMINATING.map(|signal| (signal, Arc::default())));
 
+/// Whether a request to stop ends this process as usual, which it does until [`Signals`] queues those requests.
+static ENDS_PROCESS: LazyLock<Arc<AtomicBool>> = LazyLock::new(|| Arc::new(AtomicBool::new(true)));
+
+/// Installs the handlers that set the flags in [`RECEIVED`]. Call this once, before [`Signals::catch`], and while the
+/// process has only one thread.
+pub fn flag_stop_requests() -> io::Result<()> {
+    without_signals(|| {
+        let is_wanted = not_ignored();
+        RECEIVED.iter().filter(|(signal, _)| is_wanted(signal)).try_for_each(|(signal, received)| {
+            signal_hook::flag::register_conditional_default(signal.as_raw(), ENDS_PROCESS.clone())?;
+            signal_hook::flag::register(signal.as_raw(), received.clone()).map(drop)
+        })
+    })
+}
+
 /// The requests to stop that this process had received by the time that it had started a child.
 ///
 /// A signal to the process group reaches the child only if it was sent after the child's fork, and we can't tell on
@@ -128,7 +143,7 @@ fn received() -> impl Iterator<Item = Signal> {
 pub struct Signals(SignalsInfo<WithOrigin>);
 
 impl Signals {
-    /// Installs the signal handlers. From then on, the caught signals are queued instead of ending this process.
+    /// Starts to queue the caught signals, which then no longer end this process.
     pub fn catch() -> io::Result<Self> {
         Self::catch_with([])
     }
@@ -139,18 +154,9 @@ impl Signals {
     }
 
     fn catch_with(reports: impl IntoIterator<Item = Signal>) -> io::Result<Self> {
-        static IS_FIRST_CALL: AtomicBool = AtomicBool::new(true);
-        let is_wanted = not_ignored();
-        let signals = SignalsInfo::new(reports.into_iter().chain([Signal::CHILD]).map(Signal::as_raw))?;
-        // A request to stop must be both queued and flagged, or it could be lost. Until both handlers are installed, it
-        // ends this process as usual, which has no child to attend to before the first call.
-        let ends_process = Arc::new(AtomicBool::new(IS_FIRST_CALL.swap(false, SeqCst)));
-        for (signal, received) in RECEIVED.iter().filter(|(signal, _)| is_wanted(signal)) {
-            signal_hook::flag::register_conditional_default(signal.as_raw(), ends_process.clone())?;
-            signal_hook::flag::register(signal.as_raw(), received.clone())?;
-        }
-        passed_on().filter(is_wanted).try_for_each(|signal| signals.add_signal(signal.as_raw()))?;
-        ends_process.store(false, SeqCst);
+        let signals = reports.into_iter().chain([Signal::CHILD]).chain(passed_on().filter(not_ignored()));
+        let signals = SignalsInfo::new(signals.map(Signal::as_raw))?;
+        ENDS_PROCESS.store(false, SeqCst);
         Ok(Self(signals))
     }
 

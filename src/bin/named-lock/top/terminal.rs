@@ -22,6 +22,7 @@ use signal_hook::{
 use tokio::sync::mpsc::{self, UnboundedReceiver};
 
 use super::screen::Line;
+use crate::signal_mask::without_signals;
 
 /// A guard that keeps the terminal in raw mode and on the alternate screen until it is dropped.
 pub struct Terminal(Stdout);
@@ -78,7 +79,7 @@ impl Drop for Terminal {
 /// joined.
 pub fn inputs() -> io::Result<UnboundedReceiver<Input>> {
     let (sender, inputs) = mpsc::unbounded_channel();
-    let mut signals = Signals::new([SIGINT, SIGTERM, SIGHUP])?;
+    let mut signals = without_signals(|| Signals::new([SIGINT, SIGTERM, SIGHUP]))?;
     let by_signal = sender.clone();
     let signals = move || signals.forever().try_for_each(|_| by_signal.send(Input::Quit));
     thread::Builder::new().name("signals".into()).spawn(signals)?;
