@@ -6,7 +6,7 @@ use diesel_named_lock::{
     permits::{Permits, SharedLock},
 };
 use serde_json::Value;
-use testkit::common::{assert_free, assert_free_soon, connect, unique_name, wait_until};
+use testkit::common::{assert_free, assert_free_soon, connect, unique_name};
 
 use crate::fixture::*;
 
@@ -48,12 +48,7 @@ fn permits_are_listed_together_with_the_first_in_line() {
 
     let mut waits = tool(&["run", "--name", &name, "--permits", "3", "true"]);
     let mut waits = testkit::program::Program::start(&mut waits);
-    let mut first = 0;
-    wait_until("the first in line to be listed", || {
-        let listed = family_json(&name);
-        first = listed["first_in_line"]["session"]["connection_id"].as_u64().unwrap_or_default();
-        first != 0
-    });
+    let first = wait_for_first_in_line(&format!("{name}:permit#wait"));
     assert_eq!(rows(&name), [&held[..], &[format!("{name}:permit#wait first {first} root")]].concat());
 
     let family = family_json(&name);
@@ -62,6 +57,7 @@ fn permits_are_listed_together_with_the_first_in_line() {
     let holder = &family["holders"][1];
     assert_eq!((&holder["session"]["connection_id"], &holder["session"]["user"]), (&two.into(), &"root".into()));
     assert_eq!((&holder["numbers"], &holder["exclusive"]), (&vec![2, 3].into(), &false.into()));
+    assert_eq!(family["first_in_line"]["session"]["connection_id"], first);
     assert_eq!(family["first_in_line"]["lock"], format!("{name}:permit#wait"));
     assert!(family["waiters"].is_array());
     drop((_one, _two));

@@ -5,7 +5,7 @@ use std::{env, path::Path, process::Command, sync::OnceLock};
 use diesel::{connection::SimpleConnection, prelude::*};
 use test_server::{Product, Server};
 use testkit::{
-    common::{connect, is_mysql, server},
+    common::{connect, holder, is_mysql, server, wait_for_some},
     database::Database,
     program::{Finished, Program},
 };
@@ -131,4 +131,13 @@ pub fn init(database: &Database, options: &[&str]) {
     let printed = finish(bare_tool(&[&["init"], options].concat()));
     assert_eq!(printed.status, 0, "{}", printed.stderr);
     database.connect().batch_execute(&printed.stdout).expect("SQL");
+}
+
+/// Waits until a run is first in line for permits or a shared lock, and returns its connection id. The run's first try
+/// also holds the `turnstile` for a moment, but only a run that has a seat keeps it.
+pub fn wait_for_first_in_line(turnstile: &str) -> u64 {
+    let has_seat = |&id: &u64| (1..=40).any(|seat| holder(&format!("named-lock:seat#{seat}")) == Some(id));
+    wait_for_some("a run to be first in line", || {
+        holder(turnstile).filter(has_seat).filter(|&id| holder(turnstile) == Some(id))
+    })
 }

@@ -114,7 +114,7 @@ fn ctrl_c_stops_a_run_whose_supervisor_is_just_starting() {
         let mut command = tool(&["run", &unique_name("starting"), "sleep", "600"]);
         command.envs((0..5000).map(|number| (format!("FILLER_{number}"), "")));
         let (mut terminal, mut program) = Terminal::start(&command);
-        terminal.wait_for_foreground_group();
+        terminal.wait_for_tool();
         sleep(Duration::from_millis(2 * delay));
         terminal.type_in("\x03");
         assert_eq!(program.status(), 128 + 2, "{}", program.stdout);

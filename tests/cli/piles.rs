@@ -53,6 +53,12 @@ impl Site {
         (site, seated)
     }
 
+    /// Without the `FLUSH`, MySQL 5.7 keeps the old limit for as long as the account has a session.
+    fn set_account_limit(&mut self, limit: u32) {
+        let alter = format!("ALTER USER app WITH MAX_USER_CONNECTIONS {limit}; FLUSH PRIVILEGES");
+        self.root.batch_execute(&alter).unwrap();
+    }
+
     fn hold(&mut self, name: &str) {
         assert_eq!(get_lock(&mut self.root, name, 0), Some(1));
     }
@@ -146,7 +152,7 @@ fn every_kind_of_run_waits_without_a_connection_and_names_the_holder_once() {
         ("i", "i --once-for v1 --lock-per-key"),
         ("j:shared#1", "j --once-for v1"),
     ];
-    site.root.batch_execute("ALTER USER app WITH MAX_USER_CONNECTIONS 7").unwrap();
+    site.set_account_limit(7);
     site.hold("e:shared#64");
     let runs = kinds.map(|(lock, arguments)| {
         site.hold(lock);
@@ -207,7 +213,7 @@ fn a_run_frees_its_seat_when_its_command_starts_and_list_shows_no_seats() {
     enable_lock_listing(&mut site.root);
     let listed = finish(tool_at(site.server.url(), &["list", "--json"])).stdout;
     assert!(listed.contains("hung") && !listed.contains("seat"), "{listed}");
-    site.root.batch_execute("ALTER USER app WITH MAX_USER_CONNECTIONS 20").unwrap();
+    site.set_account_limit(20);
     site.hold("x");
     let run = site.queue("x sed -n 1q");
     site.release("x");
@@ -324,7 +330,10 @@ fn a_run_without_a_connection_fails_if_the_server_stays_down() {
 /// The server counts abandoned logins in `Aborted_connects`, and blocks a host after 100 of them in a row.
 #[test]
 fn a_frozen_server_ends_no_wait_and_finds_no_abandoned_login_afterwards() {
-    let (mut site, seated) = Site::without_a_free_seat();
+    // The second run gets no seat, but there is room for all late logins, because a refused one counts as aborted too.
+    let mut site = Site::allowing(11, 0);
+    site.hold("hung");
+    let seated = site.queue("hung true");
     site.url += "?connect_timeout=1";
     let run = site.start("hung --verbose true");
     run.stderr.wait_for(NOTICE);
@@ -332,8 +341,7 @@ fn a_frozen_server_ends_no_wait_and_finds_no_abandoned_login_afterwards() {
     let failed_logins = || run.stderr.to_string().matches("no response").count();
     testkit::common::wait_at_most(Duration::from_mins(2), "three logins to time out", || failed_logins() >= 3);
     clusters::resume(&site.server);
-    site.root.batch_execute("ALTER USER app WITH MAX_USER_CONNECTIONS 20").unwrap();
     site.release("hung");
     assert_all_succeed([seated, run]);
-    assert_eq!(site.status("ABORTED_CONNECTS"), 0);
+    assert_eq!(site.status("ABORTED_CONNECTS"), 0, "{}", fs::read_to_string(&site.error_log).unwrap());
 }

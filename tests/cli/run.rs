@@ -17,7 +17,9 @@ use testkit::{
 };
 
 use crate::{
-    fixture::{assert_one_message, connect_to, container, finish, private_server, shell, tool, tool_at},
+    fixture::{
+        assert_one_message, connect_to, container, finish, private_server, shell, tool, tool_at, wait_for_first_in_line,
+    },
     terminal::Terminal,
 };
 
@@ -171,7 +173,7 @@ fn a_nested_shared_run_waits_behind_an_exclusive_run_until_its_timeout() {
     outer.stdout.wait_for("ready\n");
     assert_eq!(status(&name, &["--shared", "true"]), 0);
     let mut exclusive = start(&name, &["true"]);
-    wait_until("the exclusive run to wait", || holder(&format!("{name}:shared#wait")).is_some());
+    wait_for_first_in_line(&format!("{name}:shared#wait"));
     assert_eq!(outer.finish().status, 75);
     assert_eq!(exclusive.status(), 0);
 }

@@ -1,7 +1,7 @@
 //! Runs a program on a pseudo-terminal.
 
 use std::{
-    fs::File,
+    fs::{self, File},
     io::{self, BufRead, BufReader, Write},
     os::fd::OwnedFd,
     process::{Child, Command},
@@ -54,9 +54,11 @@ impl Terminal {
         tcgetpgrp(&self.0).expect("a terminal")
     }
 
-    /// Waits until the program has made this terminal its controlling terminal, so that Ctrl-C reaches it.
-    pub fn wait_for_foreground_group(&self) {
-        wait_until("a foreground group", || tcgetpgrp(&self.0).is_ok());
+    /// Waits until `named-lock` runs on this terminal. The programs that start it may still ignore Ctrl-C, which they
+    /// inherit if the tests run in the background.
+    pub fn wait_for_tool(&self) {
+        let name = || fs::read_to_string(format!("/proc/{}/comm", tcgetpgrp(&self.0).ok()?)).ok();
+        wait_until("the program to start", || name().as_deref() == Some("named-lock\n"));
     }
 
     /// Changes the size of the terminal. The program that runs on the terminal is notified of the change.
