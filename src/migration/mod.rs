@@ -119,8 +119,8 @@
 //!
 //! * **The free functions of this module don't override `sql_select_limit`**, which also limits Diesel's list of the
 //!   applied migrations. Don't set this variable in their session.
-//! * **A killed migration always needs a repair if the account can see a table other than InnoDB**, in any database but
-//!   the server's own. The migration may have written to that table, and no rollback undoes such a write.
+//! * **A killed migration always needs a repair if the account can see a table other than InnoDB**, apart from the
+//!   server's system tables. The migration may have written to that table, and no rollback undoes such a write.
 //! * **Only programs that acquire the lock are excluded.** `diesel migration run` does not acquire it, so [run that
 //!   command under `named-lock run`](crate::docs::migrations#diesels-command-line).
 
