@@ -35,7 +35,7 @@ use crate::{
         diagnostics::{ErrorNumber, GET_DIAGNOSTICS, GET_LAST_DIAGNOSTICS, LastErrorNumber, NOT_RECORDED},
         job_transaction::{
             AUTOCOMMIT_OFF, Activity, CANNOT_PREPARE, CountOtherEngines, Counts, INCOMPLETE_ROLLBACK, NO_SAVEPOINT,
-            ReadCounts, Savepoint,
+            REPLACE_WARNINGS, ReadCounts, Savepoint,
         },
         transaction::AUTOCOMMIT_ON,
     },
@@ -154,7 +154,7 @@ impl LockTracker {
         // Switching autocommit on commits, so the rollback must be certain. It is not if the connection has just failed
         // to answer a query, because the response may then belong to another statement.
         let is_trusted = !matches!(closure_end, Some(NamedLockError::Lost { source: Some(_), .. }));
-        if !is_trusted || roll_back_raw_sql::<D, C>(conn).await.is_err() {
+        if !is_trusted || self.send_rollback::<D, C>(conn).await.is_err() {
             self.kill::<D, C>(conn).await;
             self.transaction = None;
             return false;
@@ -171,6 +171,18 @@ impl LockTracker {
         self.state.is_none_or(|state| state.autocommit)
     }
 
+    fn is_mariadb(&self) -> bool {
+        self.state.is_some_and(|state| state.in_transaction.is_some())
+    }
+
+    /// Rolls back so that [`was_rollback_incomplete`] can be called next.
+    async fn send_rollback<D: Driver<C>, C>(&self, conn: &mut C) -> QueryResult<()> {
+        if self.is_mariadb() {
+            batch_with_retry::<D, C>(conn, REPLACE_WARNINGS).await?;
+        }
+        roll_back_raw_sql::<D, C>(conn).await
+    }
+
     /// Returns whether the savepoint still existed.
     async fn release_savepoint<D: Driver<C>, C>(&self, conn: &mut C) -> QueryResult<bool> {
         match self.send_savepoint::<D, C, true>(conn).await {
@@ -184,9 +196,8 @@ impl LockTracker {
 
     /// Prepares the statement if that is possible and saves round trips. A C client library takes three for a text.
     async fn send_savepoint<D: Driver<C>, C, const RELEASES: bool>(&self, conn: &mut C) -> QueryResult<()> {
-        let is_mariadb = self.state.is_some_and(|state| state.in_transaction.is_some());
         let needs_text = self.transaction.as_ref().is_some_and(|transaction| transaction.needs_text);
-        match is_mariadb && !needs_text && !D::uses_mysql_async() {
+        match self.is_mariadb() && !needs_text && !D::uses_mysql_async() {
             true => D::execute(conn, Savepoint::<RELEASES>).await,
             false => D::batch(conn, Savepoint::<RELEASES>::SQL).await,
         }
@@ -217,8 +228,8 @@ fn serialization_failure(message: &str) -> Error {
 
 /// Returns whether the server has warned that it could not roll back a table. Call this right after the `ROLLBACK`.
 ///
-/// MySQL puts the warning first. MariaDB puts it last, because it keeps the earlier errors and warnings until a
-/// statement uses a table. The warning is therefore also found if a failed `COMMIT` has already rolled back.
+/// MySQL puts the warning first, and MariaDB puts it last. MariaDB also [keeps earlier warnings](REPLACE_WARNINGS), so
+/// the warning is found there even if a failed `COMMIT` has already rolled back.
 async fn was_rollback_incomplete<D: Driver<C>, C>(conn: &mut C) -> bool {
     for get in GET_LAST_DIAGNOSTICS.into_iter().chain(GET_DIAGNOSTICS) {
         if D::batch(conn, get).await.is_err() {

@@ -171,6 +171,14 @@ fn is_among(kind: &str, kinds: &[&str]) -> bool {
 /// The warning of a rollback that could not undo the changes to a table, even a temporary one.
 pub(crate) const INCOMPLETE_ROLLBACK: i32 = 1196;
 
+/// Replaces MariaDB's earlier warnings with a harmless one if a transaction is open. Send this before the `ROLLBACK`.
+///
+/// MariaDB keeps warnings until a statement uses a table or has its own warning. A rollback to a savepoint gives
+/// [`INCOMPLETE_ROLLBACK`] even if the transaction has only created a temporary table, and that warning would pass as
+/// the warning of the `ROLLBACK`. If no transaction is open, the earlier warnings are kept, because they may come from
+/// the rollback that has ended it.
+pub(crate) const REPLACE_WARNINGS: &str = "DO CAST(IF(@@in_transaction, 'x', '0') AS SIGNED)";
+
 /// Counts the [tables without transactions](OTHER_ENGINES), which can take long on a server with many tables.
 #[derive(Clone, Copy)]
 pub(crate) struct CountOtherEngines;

@@ -20,6 +20,8 @@ use super::{
 use crate::database::{RAN, job};
 
 pub const WRITE_NOTE: &str = "INSERT INTO notes VALUES ('note')";
+const SAVEPOINT: &str = "SAVEPOINT nested";
+const ROLL_BACK_TO_SAVEPOINT: &str = "ROLLBACK TO SAVEPOINT nested";
 
 /// Asserts that a run with `steps` stores one note and no invoice, and that the next call does not repeat it.
 #[track_caller]
@@ -51,6 +53,11 @@ fn a_write_that_the_rollback_cannot_undo_is_not_repeated() {
     }
     assert_note_is_not_repeated(&shop, &[Write, Sql(WRITE_NOTE), Panic]);
     assert_note_is_not_repeated(&shop, &[Write, Sql(WRITE_NOTE), Sql("ROLLBACK")]);
+    assert_note_is_not_repeated(&shop, &[Sql(SAVEPOINT), Write, Sql(WRITE_NOTE), Sql(ROLL_BACK_TO_SAVEPOINT), Fail]);
+    if !is_mysql() {
+        // MariaDB keeps the warning of the closure's own rollback.
+        assert_note_is_not_repeated(&shop, &[Write, Sql(WRITE_NOTE), Sql("ROLLBACK"), Fail]);
+    }
     shop.connect().batch_execute("ALTER TABLE notes ENGINE = MEMORY").unwrap();
     assert_note_is_not_repeated(&shop, &[Write, Sql(WRITE_NOTE), Fail]);
 }
@@ -59,6 +66,15 @@ fn a_write_that_the_rollback_cannot_undo_is_not_repeated() {
 fn a_run_that_has_only_read_such_a_table_or_written_to_a_temporary_innodb_table_is_retried() {
     let temporary = "CREATE TEMPORARY TABLE scratch (id INT) ENGINE = InnoDB; INSERT INTO scratch VALUES (1)";
     assert_is_retried(&shop(), &[Write, Sql("SELECT COUNT(*) INTO @notes FROM notes"), Sql(temporary), Fail]);
+}
+
+#[test]
+fn a_run_with_a_temporary_innodb_table_is_retried_after_a_rollback_to_a_savepoint() {
+    let (shop, temporary) = (shop(), Sql("CREATE TEMPORARY TABLE scratch (id INT) ENGINE = InnoDB"));
+    for end in [Fail, Panic] {
+        assert_is_retried(&shop, &[temporary, Sql(SAVEPOINT), Write, Sql(ROLL_BACK_TO_SAVEPOINT), end]);
+        assert_is_retried(&shop, &[Sql(SAVEPOINT), temporary, Write, Sql(ROLL_BACK_TO_SAVEPOINT), end]);
+    }
 }
 
 #[test]
