@@ -106,8 +106,10 @@ impl SingletonJob {
         };
         let started = run.map_or(at, |row| row.started.0);
         let schedule = run.and(recorded).or(periods);
+        // The next run for a key would overwrite a success that was stored without its periods, so record it again.
+        let lacks_periods = recorded.is_none() && periods.is_some();
         let marked = MarkedDone {
-            changed: run.is_none_or(|row| row.succeeded_at().is_none() || row.is_waived()),
+            changed: lacks_periods || run.is_none_or(|row| row.succeeded_at().is_none() || row.is_waived()),
             key: self.key.clone(),
             period: schedule.map(|schedule| schedule.at(started)),
             started,

@@ -73,6 +73,18 @@ fn a_job_that_has_never_run_waits_for_its_next_period_even_if_that_is_about_to_b
 }
 
 #[test]
+fn a_success_that_was_recorded_without_periods_stays_done_after_a_mark_with_periods_and_a_backfill() {
+    let database = database_with_ledger();
+    let (job, conn) = (job("rescheduled"), &mut connect_at(&database, 3 * HOUR));
+    job.clone().at_most_every(DAY).mark_done(conn).unwrap();
+    let daily = job.clone().once_per(DAY).offset(2 * HOUR);
+    let is_changed = [(); 2].map(|()| daily.mark_done(conn).unwrap().changed);
+    assert_runs(&job.once_for("backfill"), conn);
+    assert_eq!(run(&daily, conn).unwrap(), not_before(time(DAY + 2 * HOUR)));
+    assert_eq!(is_changed, [true, false]);
+}
+
+#[test]
 fn after_an_unrecorded_run_its_own_period_or_interval_is_done_and_a_later_one_stays_due() {
     let database = database_with_ledger();
     for (now, is_over) in [(2 * HOUR, false), (DAY + 2 * HOUR, true)] {
