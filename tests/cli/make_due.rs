@@ -115,3 +115,12 @@ fn a_time_at_which_no_period_has_begun_is_refused() {
     }
     job.assert_run("--once-per 36500d true", 75, "");
 }
+
+#[test]
+fn a_job_with_an_interval_refuses_a_period_and_is_made_due_without_one() {
+    let job = Job::new();
+    let hourly = SingletonJob::new(&job.0.name).unwrap().at_most_every(Duration::from_hours(1));
+    hourly.mark_done(&mut job.0.connect()).unwrap();
+    assert_failure(&job.start("make-due", "--period 2027-01-08T00:00:00Z").finish(), 1, "leave out --period");
+    assert!(job.output_of("make-due", "").contains("is due again"));
+}

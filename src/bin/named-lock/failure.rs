@@ -89,7 +89,8 @@ impl From<JobError> for Failure {
             }
             JobError::NoSchedule { job, .. } => Self::unchanged(format!(
                 "job `{job}` was not changed: it has not run for a period in this database; check its name with \
-                 `jobs`; for a key, add --once-for KEY; for a new job, give `mark-done` its --once-per and --offset"
+                 `jobs`; for a key, add --once-for KEY; for a job without periods, leave out --period; for a new \
+                 job, give `mark-done` its --once-per and --offset"
             )),
             JobError::PeriodOver { job, start, .. } => Self::unchanged(format!(
                 "job `{job}` was not changed: period {} is over, and won't run again; if its work is missing, run a \
