@@ -22,7 +22,7 @@ expensive_tests=(
 # These tests need a group or a server with unusual settings, so --full and --ci skip them too. --all-checks runs them
 # on the main servers, and --all-servers on the other releases.
 release_tests=(special_servers::)
-slow_suites=(examples torture quorum cli nonblocking faults job behaviour)
+slow_suites=(quorum examples torture cli nonblocking faults job behaviour)
 # This suite allows a timeout to be only 50 ms late, so it runs before the other suites of its stage, on one server at a
 # time.
 solo_suite=timeouts
@@ -142,9 +142,12 @@ finish_suites() {
 
 run_suite() {
     local server title suite options log watchdog passed failed skipped status=0 start=$SECONDS
+    local threads=$((cores > 2 ? 8 : 4 * cores))
     IFS='|' read -r server title suite options <<<"$1"
     log=$logs/$server${client:+-$client}${TEST_BACKEND:+-$TEST_BACKEND}${newest:+-newest}-$suite.log
-    [[ " $options ${arguments[*]}" == *" --test-threads"* ]] || options+=" --test-threads $((cores > 2 ? 8 : 4 * cores))"
+    # Most tests of the quorum start three or more servers, and each MySQL server takes about 400 MiB of memory.
+    [ "$suite" != quorum ] || threads=4
+    [[ " $options ${arguments[*]}" == *" --test-threads"* ]] || options+=" --test-threads $threads"
     # The long torture run gets no watchdog, because it prints nothing until it ends and has its own time limits.
     [ -n "$torture" ] || watchdog=tests/watchdog
     # shellcheck disable=SC2086 # The options are words.
