@@ -62,7 +62,7 @@ impl Memory {
 /// Returns whether a raw transaction is a mistake in this session.
 pub(crate) fn is_checked<D: Driver<C>, C>(conn: &mut C, state: SessionState) -> bool {
     let had_autocommit = D::with_history(conn, |history| {
-        history.transactions.is_mysql = state.in_transaction.is_none();
+        history.transactions.is_mysql = !state.is_mariadb();
         history.transactions.had_autocommit |= state.autocommit;
         history.transactions.had_autocommit
     });

@@ -37,6 +37,7 @@ use crate::{
             AUTOCOMMIT_OFF, Activity, CANNOT_PREPARE, CountOtherEngines, Counts, INCOMPLETE_ROLLBACK, NO_SAVEPOINT,
             REPLACE_WARNINGS, ReadCounts, Savepoint,
         },
+        state::SessionState,
         transaction::AUTOCOMMIT_ON,
     },
 };
@@ -171,13 +172,9 @@ impl LockTracker {
         self.state.is_none_or(|state| state.autocommit)
     }
 
-    fn is_mariadb(&self) -> bool {
-        self.state.is_some_and(|state| state.in_transaction.is_some())
-    }
-
     /// Rolls back so that [`was_rollback_incomplete`] can be called next.
     async fn send_rollback<D: Driver<C>, C>(&self, conn: &mut C) -> QueryResult<()> {
-        if self.is_mariadb() {
+        if self.state.is_some_and(SessionState::is_mariadb) {
             batch_with_retry::<D, C>(conn, REPLACE_WARNINGS).await?;
         }
         roll_back_raw_sql::<D, C>(conn).await
@@ -197,7 +194,7 @@ impl LockTracker {
     /// Prepares the statement if that is possible and saves round trips. A C client library takes three for a text.
     async fn send_savepoint<D: Driver<C>, C, const RELEASES: bool>(&self, conn: &mut C) -> QueryResult<()> {
         let needs_text = self.transaction.as_ref().is_some_and(|transaction| transaction.needs_text);
-        match self.is_mariadb() && !needs_text && !D::uses_mysql_async() {
+        match self.state.is_some_and(SessionState::is_mariadb) && !needs_text && !D::uses_mysql_async() {
             true => D::execute(conn, Savepoint::<RELEASES>).await,
             false => D::batch(conn, Savepoint::<RELEASES>::SQL).await,
         }

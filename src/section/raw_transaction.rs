@@ -43,12 +43,12 @@ impl LockTracker {
 
     /// Returns whether the release statement must refuse to release inside a transaction, which it can on MariaDB.
     pub(super) fn release_checks_transaction(&self) -> bool {
-        !self.is_transaction_resolved && self.checked_start.is_some_and(|start| start.in_transaction.is_some())
+        !self.is_transaction_resolved && self.checked_start.is_some_and(|start| start.is_mariadb())
     }
 
     /// Returns whether the closure may have left a raw transaction open on MySQL.
     pub(super) async fn may_have_left_raw_transaction<D: Driver<C>, C>(&self, conn: &mut C) -> bool {
-        let Some(start) = self.checked_start.filter(|start| start.in_transaction.is_none()) else { return false };
+        let Some(start) = self.checked_start.filter(|start| !start.is_mariadb()) else { return false };
         if self.rules_out_raw_transaction::<D, C>(conn) {
             return false;
         }

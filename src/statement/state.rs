@@ -43,6 +43,10 @@ impl SessionState {
             in_transaction: is_mariadb.then_some(bit(5)),
         }
     }
+
+    pub(crate) fn is_mariadb(self) -> bool {
+        self.in_transaction.is_some()
+    }
 }
 
 /// Pushes an expression that combines the bits of the [`SessionState`] with `|`. [`WithState`] explains
