@@ -171,7 +171,9 @@ fn is_among(kind: &str, kinds: &[&str]) -> bool {
 /// The warning of a rollback that could not undo the changes to a table, even a temporary one.
 pub(crate) const INCOMPLETE_ROLLBACK: i32 = 1196;
 
-/// Replaces MariaDB's earlier warnings with a harmless one if a transaction is open. Send this before the `ROLLBACK`.
+/// Replaces MariaDB's earlier warnings if a transaction is open, by raising the harmless warning that `'x'` is not a
+/// number. Send this before the `ROLLBACK`, and as text, so that it works even if the server can prepare no more
+/// statements.
 ///
 /// MariaDB keeps warnings until a statement uses a table or has its own warning. A rollback to a savepoint gives
 /// [`INCOMPLETE_ROLLBACK`] even if the transaction has only created a temporary table, and that warning would pass as

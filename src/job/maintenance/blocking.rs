@@ -61,6 +61,10 @@ impl SingletonJob {
     /// run for a period. The ledger does not know the length of an interval, so without
     /// [`at_most_every`](Self::at_most_every), any success counts as one in the current interval.
     ///
+    /// If the job has `once_per`, but its last success was recorded without periods, for example under `at_most_every`,
+    /// the call records that success again, with this host and the current time as its end. Otherwise the next run for
+    /// a key would make the period due.
+    ///
     /// The method briefly holds the job's lock, for which it waits for 2 seconds, or longer with
     /// [`wait_for_lock`](Self::wait_for_lock). The account needs the same privileges as for a run.
     ///
