@@ -12,33 +12,61 @@ use crate::{
 };
 
 /// The message and the exit status with which the program ends when it can't do what the user asked for.
-#[derive(Debug, PartialEq, thiserror::Error)]
+#[derive(Debug, thiserror::Error)]
 #[error("{text}")]
 pub struct Failure {
     pub status: u8,
     pub text: String,
+    pub kind: FailureKind,
+}
+
+/// Distinguishes the failures that may be over when `run` connects again.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum FailureKind {
+    /// The connection has broken.
+    Disconnected,
+    /// The server has not responded in time.
+    NoResponse,
+    /// The server is read-only.
+    ReadOnly,
+    Other,
 }
 
 impl Failure {
+    pub fn new(status: u8, text: impl Display) -> Self {
+        Self { status, text: text.to_string(), kind: FailureKind::Other }
+    }
+
     pub fn usage(text: impl Display) -> Self {
-        Self { status: exit_status::USAGE, text: text.to_string() }
+        Self::new(exit_status::USAGE, text)
     }
 
     pub fn unavailable(text: impl Display) -> Self {
-        Self { status: exit_status::UNAVAILABLE, text: text.to_string() }
+        Self::new(exit_status::UNAVAILABLE, text)
     }
 
     /// Reports that `make-due` or `mark-done` has found nothing that it could change.
     pub fn unchanged(text: impl Display) -> Self {
-        Self { status: exit_status::NEGATIVE_RESULT, text: text.to_string() }
+        Self::new(exit_status::NEGATIVE_RESULT, text)
     }
 
     pub fn disconnected(name: &LockName) -> Self {
-        Self::unavailable(format!("the connection to the server broke while waiting for `{name}`: nothing has run"))
+        let text = format!("the connection to the server broke while waiting for `{name}`: nothing has run");
+        Self { kind: FailureKind::Disconnected, ..Self::unavailable(text) }
     }
 
     pub fn no_response() -> Self {
-        Self::unavailable("the server does not respond: it is unreachable or overloaded, or a table is locked")
+        let text = "the server does not respond: it is unreachable or overloaded, or a table is locked";
+        Self { kind: FailureKind::NoResponse, ..Self::unavailable(text) }
+    }
+
+    /// Reports that a run of the lock `name` has reached the read-only `server`.
+    pub fn read_only(server: &str, name: &LockName) -> Self {
+        let text = format!(
+            "the server at {server} is read-only, so its lock `{name}` excludes no run on the primary: use the \
+             primary's address, or add --allow-read-only to lock on this server"
+        );
+        Self { kind: FailureKind::ReadOnly, ..Self::unavailable(text) }
     }
 
     pub fn no_ledger(subject: impl Display, privileges: &str) -> Self {
@@ -74,7 +102,7 @@ impl From<NamedLockError> for Failure {
             NamedLockError::Lost { .. } => exit_status::LOST,
             _ => exit_status::UNAVAILABLE,
         };
-        Self { status, text: error.to_string() }
+        Self::new(status, error)
     }
 }
 
@@ -85,7 +113,7 @@ impl From<JobError> for Failure {
             JobError::GivenUp { job, key, period, attempts, committed_early, .. } => {
                 let work = Work::new(key, period);
                 let reason = if committed_early { work.partly_committed() } else { work.given_up(attempts) };
-                Self { status: exit_status::NOT_ACQUIRED, text: format!("job `{job}` has not run: {reason}") }
+                Self::new(exit_status::NOT_ACQUIRED, format!("job `{job}` has not run: {reason}"))
             }
             JobError::NoSchedule { job, .. } => Self::unchanged(format!(
                 "job `{job}` was not changed: it has not run for a period in this database; check its name with \
@@ -99,7 +127,7 @@ impl From<JobError> for Failure {
             )),
             JobError::UnknownPeriod { .. } => Self::unchanged(error),
             JobError::OtherKeyRunning { .. } | JobError::OtherWorkRunning { .. } | JobError::RunInProgress { .. } => {
-                Self { status: exit_status::NOT_ACQUIRED, text: error.to_string() }
+                Self::new(exit_status::NOT_ACQUIRED, error)
             }
             JobError::NoLedger { job, .. } => Self::no_ledger(format!("job `{job}`"), "SELECT, INSERT, UPDATE"),
             JobError::OutdatedLedger { job, .. } => Self::unavailable(format!(

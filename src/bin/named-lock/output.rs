@@ -16,10 +16,9 @@ use crate::{exit_status, failure::Failure};
 pub fn print(text: impl AsRef<[u8]>) -> Result<(), Failure> {
     let mut out = io::stdout().lock();
     match out.write_all(text.as_ref()).and_then(|()| out.flush()) {
-        Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(Failure {
-            status: exit_status::OUTPUT_FAILED,
-            text: format!("can't write to standard output: {error}"),
-        }),
+        Err(error) if error.kind() != ErrorKind::BrokenPipe => {
+            Err(Failure::new(exit_status::OUTPUT_FAILED, format!("can't write to standard output: {error}")))
+        }
         _ => Ok(()),
     }
 }

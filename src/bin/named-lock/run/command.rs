@@ -28,7 +28,7 @@ pub fn start(words: &[OsString], variables: &Variables) -> Result<Pid, Failure> 
     spawned.map(|child| Pid::from_child(&child)).map_err(|error| {
         let is_missing = error.kind() == ErrorKind::NotFound;
         let status = if is_missing { exit_status::NOT_FOUND } else { exit_status::NOT_EXECUTABLE };
-        Failure { status, text: format!("{}: {error}", name(words)) }
+        Failure::new(status, format!("{}: {error}", name(words)))
     })
 }
 

@@ -118,7 +118,7 @@ impl JobOptions {
                     "job `{}` has failed for this key, and --retry-backoff or --max-attempts allows no retry now",
                     job.name()
                 );
-                NotRun::NotDone(Failure { status: exit_status::NOT_ACQUIRED, text })
+                NotRun::NotDone(Failure::new(exit_status::NOT_ACQUIRED, text))
             }
         })
     }

@@ -41,6 +41,7 @@ mod signals;
 mod sql;
 mod stop_requests;
 mod supervise;
+mod token;
 pub mod unquoted_script;
 mod waiting;
 mod watchdog;
@@ -55,7 +56,7 @@ use crate::failure::Failure;
 pub async fn run(options: &RunOptions) -> Result<u8, Failure> {
     let job = options.job.build(options.name(), options.allow_read_only)?;
     let lock = options.lock()?;
-    let skip = |status, text| if options.is_quiet(status) { Ok(status) } else { Err(Failure { status, text }) };
+    let skip = |status, text| if options.is_quiet(status) { Ok(status) } else { Err(Failure::new(status, text)) };
     let address = options.server.address()?;
     let mut retries = Retries::new(options);
     let not_run = loop {

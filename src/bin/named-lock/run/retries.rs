@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::{attempt::Wait, options::RunOptions, outcome::NotRun};
 use crate::{
-    failure::Failure,
+    failure::{Failure, FailureKind},
     output::spawn_print_stderr,
     server::{Cause, ConnectError, random_up_to},
 };
@@ -112,7 +112,7 @@ impl<'a> Retries<'a> {
                 Ok(self.poll_pause(lasted))
             }
             NotRun::Disconnected(failure) => {
-                let is_silent = failure == Failure::no_response();
+                let is_silent = failure.kind == FailureKind::NoResponse;
                 self.after_outage(failure, is_silent, lasted)
             }
             not_run => Err(not_run),

@@ -237,17 +237,15 @@ impl<'a> SupervisedCommand<'a> {
         let name = self.options.name();
         if let Some(limit) = self.options.max_time.filter(|_| self.has_timed_out).map(humantime::format_duration) {
             let text = format!("`{name}` was stopped after {limit} (--max-time)");
-            return Err(Failure { status: exit_status::TIMED_OUT, text });
+            return Err(Failure::new(exit_status::TIMED_OUT, text));
         }
         match self.stopped_by() {
             _ if status != exit_status::OK => Ok(status),
             // Many programs exit with 0 after an orderly shutdown, so that status does not prove that the work is done.
-            Some(signal) if self.options.job.is_given() && !self.is_aborted => Err(Failure {
-                status: exit_status::from_signal(signal),
-                text: format!(
-                    "job `{name}` was told to stop, so its run counts as unfinished although it exited with 0"
-                ),
-            }),
+            Some(signal) if self.options.job.is_given() && !self.is_aborted => Err(Failure::new(
+                exit_status::from_signal(signal),
+                format!("job `{name}` was told to stop, so its run counts as unfinished although it exited with 0"),
+            )),
             _ if self.leftovers.were_signalled() => Ok(exit_status::from_signal(Signal::TERM)),
             _ => Ok(status),
         }
