@@ -5,10 +5,13 @@ use std::{fs, process::Command};
 use diesel::{connection::SimpleConnection, prelude::*, sql_types::Text};
 use tempfile::TempDir;
 use test_server::{Product, Server};
-use testkit::common::skip;
-use testkit::program::Finished;
+use testkit::{
+    common::skip,
+    program::{Finished, Program},
+    proxy::Proxy,
+};
 
-use crate::fixture::*;
+use crate::{fixture::*, login::url_of, site::Site};
 
 /// A script that creates the test certificates. None of them matches the server's host name. The script follows
 /// MariaDB's manual to create the X.509 version 1 certificate.
@@ -98,6 +101,19 @@ fn an_option_file_never_weakens_the_tls_settings_of_the_url() {
     }
     let at_localhost = tool_at("mysql://localhost?ssl_mode=required", &["run", "--defaults-file=my.cnf", "x", "true"]);
     assert_eq!(server.finish(at_localhost, &format!("socket={}", socket(&server.server))).status, 0);
+}
+
+#[test]
+fn a_run_that_has_polled_without_encryption_encrypts_once_the_server_requires_that() {
+    let Some(new) = TlsServer::start("signed.pem") else { return skip("a server with TLS") };
+    connect_to(&new.server).batch_execute("ALTER USER app IDENTIFIED BY 'old'; GRANT SELECT ON test.* TO app").unwrap();
+    let old = Site::without_tls(1);
+    let (proxy, _application) = (Proxy::to(&old.server), old.connect_as_application());
+    let url = format!("{}?ssl_mode=preferred", url_of("app:old", proxy.url()));
+    let mut run = Program::start(&mut tool_at(&url, &["run", "x", "-w", "1h", "--verbose", "true"]));
+    run.stderr.wait_for("retrying");
+    proxy.redirect_to(&new.server);
+    assert_eq!(run.status(), 0, "{}", run.stderr);
 }
 
 /// Failed handshakes matter because the server blocks a host after `max_connect_errors` of them.

@@ -5,7 +5,7 @@ use std::{env, path::Path, process::Command, sync::OnceLock};
 use diesel::{connection::SimpleConnection, prelude::*};
 use test_server::{Product, Server};
 use testkit::{
-    common::{connect, holder, is_mysql, server, wait_for_some},
+    common::{connect, holder, is_mysql, number, server, wait_for_some},
     database::Database,
     program::{Finished, Program},
 };
@@ -133,11 +133,17 @@ pub fn init(database: &Database, options: &[&str]) {
     database.connect().batch_execute(&printed.stdout).expect("SQL");
 }
 
-/// Waits until a run is first in line for permits or a shared lock, and returns its connection id. The run's first try
-/// also holds the `turnstile` for a moment, but only a run that has a seat keeps it.
+/// Waits until the only waiting run is first in line for permits or a shared lock, and returns its connection id. The
+/// run's first try also holds the `turnstile` for a moment, so wait until the run has become its lock's first waiter.
 pub fn wait_for_first_in_line(turnstile: &str) -> u64 {
-    let has_seat = |&id: &u64| (1..=40).any(|seat| holder(&format!("named-lock:seat#{seat}")) == Some(id));
+    let (name, mut conn) = (turnstile.rsplit_once(':').expect("a turnstile").0, connect());
+    let query = format!("SELECT CAST(IS_USED_LOCK({}) AS SIGNED) AS number", first_waiter_lock(name));
     wait_for_some("a run to be first in line", || {
-        holder(turnstile).filter(has_seat).filter(|&id| holder(turnstile) == Some(id))
+        number(&mut conn, &query).map(i64::cast_unsigned).filter(|&id| holder(turnstile) == Some(id))
     })
+}
+
+/// Returns an SQL expression for the name of the lock that the first run which waits for `name` holds.
+pub fn first_waiter_lock(name: &str) -> String {
+    format!("CONCAT('named-lock:seat:first:', CRC32('{name}'))")
 }

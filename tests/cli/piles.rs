@@ -3,134 +3,29 @@
 
 use std::{fs, thread, time::Duration};
 
-use diesel::{connection::SimpleConnection, prelude::*};
+use diesel::connection::SimpleConnection;
 use rustix::process::Signal;
 use tempfile::NamedTempFile;
-use test_server::Server;
 use testkit::{
-    clusters::{self, process_list},
-    common::{PATIENCE, get_lock, is_mysql, number, release_lock, wait_until},
+    clusters,
+    common::{get_lock, wait_until},
     manual::assert_short,
-    program::Program,
 };
 
-use crate::{fixture::*, login::url_of};
-
-/// A part of the message of a run that waits without a connection.
-const NOTICE: &str = "without a connection";
-
-/// The condition for a session that waits in the server's queue.
-const IS_QUEUED: &str = "STATE = 'User lock'";
-
-/// A server on which the application and the runs share the account `app`.
-struct Site {
-    root: MysqlConnection,
-    url: String,
-    error_log: NamedTempFile,
-    server: Server,
-}
-
-impl Site {
-    /// Starts a server that allows `for_server` connections, and `for_account` to `app`. Zero means no limit of its
-    /// own.
-    fn allowing(for_server: u32, for_account: u32) -> Self {
-        let error_log = NamedTempFile::with_suffix(".err").unwrap();
-        let options =
-            [format!("--max-connections={for_server}"), format!("--log-error={}", error_log.path().display())];
-        let server = clusters::start(&[&options[0], &options[1]]);
-        let mut root = connect_to(&server);
-        let account = format!("CREATE USER app IDENTIFIED BY 'old' WITH MAX_USER_CONNECTIONS {for_account}");
-        root.batch_execute(&format!("{account}; GRANT SELECT, INSERT, UPDATE ON test.* TO app")).unwrap();
-        root.batch_execute(&finish(bare_tool(&["init"])).stdout).unwrap();
-        Self { root, url: url_of("app:old", server.tcp_url()), error_log, server }
-    }
-
-    /// Starts a server with a single seat, and a run that takes that seat and waits for the lock `hung`.
-    fn without_a_free_seat() -> (Self, Program) {
-        let mut site = Self::allowing(151, 4);
-        site.hold("hung");
-        let seated = site.queue("hung true");
-        (site, seated)
-    }
-
-    /// Without the `FLUSH`, MySQL 5.7 keeps the old limit for as long as the account has a session.
-    fn set_account_limit(&mut self, limit: u32) {
-        let alter = format!("ALTER USER app WITH MAX_USER_CONNECTIONS {limit}; FLUSH PRIVILEGES");
-        self.root.batch_execute(&alter).unwrap();
-    }
-
-    fn hold(&mut self, name: &str) {
-        assert_eq!(get_lock(&mut self.root, name, 0), Some(1));
-    }
-
-    fn release(&mut self, name: &str) {
-        assert_eq!(release_lock(&mut self.root, name), Some(1));
-    }
-
-    fn start(&self, arguments: &str) -> Program {
-        let arguments: Vec<_> = ["run"].into_iter().chain(arguments.split(' ')).collect();
-        Program::start(&mut tool_at(&self.url, &arguments))
-    }
-
-    /// Starts a run, and waits until it either has a seat or says that it has none.
-    fn queue(&mut self, arguments: &str) -> Program {
-        let (before, run) = (self.sessions(IS_QUEUED), self.start(arguments));
-        wait_until("the run to wait", || !run.stderr.to_string().is_empty() || self.sessions(IS_QUEUED) > before);
-        assert!(!has_failed(&run), "{}", run.stderr);
-        run
-    }
-
-    /// Counts the sessions that hold one of the server's seats.
-    fn seated(&mut self) -> i64 {
-        let seats = (1..=40).map(|seat| format!("(IS_USED_LOCK('named-lock:seat#{seat}') IS NOT NULL)"));
-        number(&mut self.root, &format!("SELECT {} AS number", seats.collect::<Vec<_>>().join(" + "))).unwrap()
-    }
-
-    fn sessions(&mut self, condition: &str) -> i64 {
-        let query = format!("SELECT COUNT(*) AS number FROM {} WHERE USER = 'app' AND {condition}", process_list());
-        number(&mut self.root, &query).unwrap()
-    }
-
-    fn status(&mut self, variable: &str) -> i64 {
-        let schema = if is_mysql() { "performance_schema" } else { "information_schema" };
-        let value = "SELECT CAST(VARIABLE_VALUE AS SIGNED) AS number";
-        number(&mut self.root, &format!("{value} FROM {schema}.global_status WHERE VARIABLE_NAME = '{variable}'"))
-            .unwrap()
-    }
-
-    fn wait_for_logins(&mut self, count: i64) {
-        let before = self.status("CONNECTIONS");
-        wait_until("more logins", || self.status("CONNECTIONS") >= before + count);
-    }
-
-    /// Connects as the application, and retries while the server or the account is full.
-    fn connect_as_application(&self) -> MysqlConnection {
-        testkit::common::wait_for_some("a free connection", || MysqlConnection::establish(&self.url).ok())
-    }
-}
-
-fn has_failed(run: &Program) -> bool {
-    run.stderr.to_string().lines().any(|line| !line.contains(NOTICE))
-}
-
-#[track_caller]
-fn assert_all_succeed(runs: impl IntoIterator<Item = Program>) {
-    for mut run in runs {
-        assert_eq!(run.status_within(2 * PATIENCE), 0, "{}", run.stderr);
-    }
-}
+use crate::{fixture::*, site::*};
 
 #[test]
-fn waiting_runs_keep_at_most_a_quarter_of_the_connections_of_the_server_or_the_account() {
+fn waiting_runs_keep_one_connection_for_each_lock_and_at_most_a_quarter_of_the_server_or_the_account() {
     for (for_server, for_account) in [(20, 0), (151, 20)] {
         let mut site = Site::allowing(for_server, for_account);
         let names = ["a", "b", "c", "d", "e", "f"];
         names.iter().for_each(|name| site.hold(name));
-        let runs: Vec<_> = names.repeat(4).iter().map(|name| site.start(&format!("{name} true"))).collect();
-        let polling = || runs.iter().filter(|run| run.stderr.to_string().contains(NOTICE)).count();
-        wait_until("all but five runs to poll", || polling() >= runs.len() - 5);
-        wait_until("only the seated runs to be connected", || site.sessions("TRUE") == 5);
-        drop([(); 14].map(|()| site.connect_as_application()));
+        let runs: Vec<_> = names.repeat(3).iter().map(|name| site.start(&format!("{name} true"))).collect();
+        // The fifth seat is reserved for a run that has been overtaken.
+        let (polling, waiting) = (|| runs.iter().filter(|run| run.stderr.to_string().contains(NOTICE)).count(), 6 + 4);
+        wait_until("the other runs to poll", || polling() >= runs.len() - waiting);
+        wait_until("only the waiting runs to be connected", || site.sessions("TRUE") == waiting as i64);
+        drop([(); 9].map(|()| site.connect_as_application()));
         names.iter().for_each(|name| site.release(name));
         assert_all_succeed(runs);
     }
@@ -156,6 +51,7 @@ fn every_kind_of_run_waits_without_a_connection_and_names_the_holder_once() {
     site.hold("e:shared#64");
     let runs = kinds.map(|(lock, arguments)| {
         site.hold(lock);
+        site.pose_as_first_waiter(&lock[..1]);
         let run = site.start(&format!("{arguments} echo ran"));
         run.stderr.wait_for("held by");
         run
@@ -174,10 +70,10 @@ fn every_kind_of_run_waits_without_a_connection_and_names_the_holder_once() {
 }
 
 #[test]
-fn beside_a_pile_a_free_lock_is_acquired_and_another_lock_still_has_a_seat() {
+fn beside_a_pile_a_free_lock_is_acquired_and_another_lock_can_still_be_waited_for() {
     let mut site = Site::allowing(151, 20);
     site.hold("hung");
-    let _pile: Vec<_> = (0..6).map(|_| site.queue("hung true")).collect();
+    let _pile: Vec<_> = (0..7).map(|_| site.queue("hung true")).collect();
     for options in ["-x", "--shared", "--permits=2", "--once-for=v1"] {
         let ran = site.start(&format!("free {options} echo ran")).finish();
         assert_eq!((ran.status, &*ran.stdout), (0, "ran\n"), "{ran:?}");
@@ -185,9 +81,37 @@ fn beside_a_pile_a_free_lock_is_acquired_and_another_lock_still_has_a_seat() {
     // Only a place in the server's queue lets a run acquire a lock for which other sessions are always waiting.
     site.hold("popular");
     let (before, run) = (site.sessions(IS_QUEUED), site.start("popular true"));
-    wait_until("the run to get a seat", || site.sessions(IS_QUEUED) > before);
+    wait_until("the run to wait on the server", || site.sessions(IS_QUEUED) > before);
     site.release("popular");
     assert_all_succeed([run]);
+}
+
+/// Standby workers wait for as long as their services are healthy, so they would keep their seats forever.
+#[test]
+fn the_first_waiter_of_each_lock_needs_no_seat() {
+    let (mut site, _seated) = Site::without_a_free_seat();
+    site.set_account_limit(7);
+    site.hold("service");
+    site.hold("read:shared#1");
+    let _running = ["v1", "v2"].map(|key| {
+        let running = site.start(&format!("job --once-for {key} --lock-per-key -c echo\tready;cat"));
+        running.stdout.wait_for("ready");
+        running
+    });
+    let waiters = ["service", "read", "job --once-for v1 --lock-per-key", "job --once-for v2 --lock-per-key"]
+        .map(|arguments| site.queue(&format!("{arguments} true")));
+    assert!(waiters.iter().all(|run| run.stderr.to_string().is_empty()));
+    assert_eq!((site.sessions(IS_QUEUED), site.seated()), (5, 1));
+}
+
+#[test]
+fn keys_that_wait_for_the_lock_of_their_job_have_only_one_first_waiter() {
+    let (mut site, _seated) = Site::without_a_free_seat();
+    site.hold("job");
+    let runs = ["v1", "v2"].map(|key| site.start(&format!("job --once-for {key} --lock-per-key true")));
+    wait_until("a run to poll", || runs.iter().any(|run| run.stderr.to_string().contains(NOTICE)));
+    site.release("job");
+    assert_all_succeed(runs);
 }
 
 /// Otherwise, runs that call again at once would take each seat that becomes free.
@@ -198,11 +122,11 @@ fn a_run_that_polls_gets_a_reserved_seat_once_its_lock_has_a_new_holder() {
     let mut application = site.connect_as_application();
     let next_holder = thread::spawn(move || (get_lock(&mut application, "x", 3600), application));
     wait_until("the application to wait", || site.sessions(IS_QUEUED) == 1);
-    let runs = [(); 4].map(|()| site.queue("x true"));
-    assert_eq!(site.seated(), 3);
+    let runs = [(); 6].map(|()| site.queue("x true"));
+    assert_eq!(site.seated(), 4);
     site.release("x");
     let holder = next_holder.join().unwrap();
-    wait_until("the last run to get a seat", || site.seated() == 4);
+    wait_until("the last run to get a seat", || site.seated() == 5);
     drop(holder);
     assert_all_succeed(runs);
 }
@@ -215,7 +139,9 @@ fn a_run_frees_its_seat_when_its_command_starts_and_list_shows_no_seats() {
     assert!(listed.contains("hung") && !listed.contains("seat"), "{listed}");
     site.set_account_limit(20);
     site.hold("x");
+    site.pose_as_first_waiter("x");
     let run = site.queue("x sed -n 1q");
+    assert_eq!(site.seated(), 2);
     site.release("x");
     wait_until("the seat to be free", || site.seated() == 1);
     assert_eq!(get_lock(&mut site.root, "x", 0), Some(0), "{}", run.stderr);
@@ -252,42 +178,6 @@ fn a_timeout_or_a_signal_ends_a_wait_without_a_connection() {
     let mut run = site.queue("hung true");
     run.signal(Signal::TERM);
     assert_eq!(run.status(), 128 + 15);
-}
-
-#[test]
-fn only_a_run_that_may_wait_waits_for_a_full_server_or_account() {
-    // Errors 1040, 1226 and 1203, in that order.
-    for (for_server, for_account, for_each_account) in [(10, 0, 0), (151, 9, 0), (151, 0, 9)] {
-        let mut site = Site::allowing(for_server, for_account);
-        if for_each_account > 0 {
-            let server = clusters::start(&[&format!("--max-user-connections={for_each_account}")]);
-            site.root = connect_to(&server);
-            site.root.batch_execute("CREATE USER app IDENTIFIED BY 'old'; GRANT SELECT ON test.* TO app").unwrap();
-            (site.url, site.server) = (url_of("app:old", server.tcp_url()), server);
-        }
-        let application = [(); 9].map(|()| site.connect_as_application());
-        for option in ["-n", "-w=1"] {
-            assert_failure(&site.start(&format!("x {option} true")).finish(), 69, "connections");
-        }
-        let run = site.start("x true");
-        site.wait_for_logins(2);
-        drop(application);
-        assert_all_succeed([run]);
-    }
-}
-
-#[test]
-fn a_timeout_counts_as_a_busy_lock_even_if_the_server_is_full_at_the_end() {
-    let (mut site, _seated) = Site::without_a_free_seat();
-    let mut run = site.queue("hung -w 8 -E 9 true");
-    let _application = [(); 3].map(|()| site.connect_as_application());
-    assert_eq!(run.status(), 9, "{}", run.stderr);
-}
-
-#[test]
-fn no_run_of_a_burst_fails() {
-    let site = Site::allowing(20, 0);
-    assert_all_succeed((0..60).map(|_| site.start("x true")).collect::<Vec<_>>());
 }
 
 #[test]
@@ -333,6 +223,7 @@ fn a_frozen_server_ends_no_wait_and_finds_no_abandoned_login_afterwards() {
     // The second run gets no seat, but there is room for all late logins, because a refused one counts as aborted too.
     let mut site = Site::allowing(11, 0);
     site.hold("hung");
+    site.pose_as_first_waiter("hung");
     let seated = site.queue("hung true");
     site.url += "?connect_timeout=1";
     let run = site.start("hung --verbose true");

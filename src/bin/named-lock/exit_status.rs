@@ -53,8 +53,9 @@ Exit status (for the statuses of `run` and `doctor`, see their --help):
 pub const RUN_HELP: &str = "\
 Exit status: the command's own status, 128 + N if signal N killed the command, or one of these:
   64  not run: the command line or a file is wrong, or they name no server or two servers
-  69  not run: the server can't be reached, refused the login or a query, interrupted the wait,
-      or is read-only (see --allow-read-only); or a shorter schedule uses the job's name
+  69  not run: the server can't be reached, stays full, refused the login or a query,
+      interrupted the wait, or is read-only (see --allow-read-only); or a shorter schedule uses
+      the job's name
   75  not run: the lock was not free in time, or the job is not due
       (--conflict-exit-code, --done-exit-code)
   76  has run, but the lock was lost (another run may have overlapped), or a job's success was

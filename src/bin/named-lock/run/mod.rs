@@ -21,8 +21,8 @@
 //!    whether a signal has stopped the command.
 //! 4. If the command was stopped, has crashed or has failed, the module `leftovers` ends the processes that the command
 //!    left running. The modules `descendants` and `processes` find those processes.
-//! 5. The module `attempt` records the result if the run is a job, and releases the lock. The watchdog limits the time
-//!    for this step.
+//! 5. The module `attempt` records the result if the run is a job, and releases the lock. The watchdog ends this step if
+//!    it is stuck.
 
 mod attempt;
 mod command;
@@ -60,7 +60,7 @@ pub async fn run(options: &RunOptions) -> Result<u8, Failure> {
     let address = options.server.address()?;
     let mut retries = Retries::new(options);
     let not_run = loop {
-        let left = options.time_left(retries.wait.start);
+        let left = retries.time_left();
         let conn = match retries.is_polling() {
             true => address.connect_unless_denied(left).await,
             false => address.connect_with_time_left(left).await,
@@ -74,7 +74,7 @@ pub async fn run(options: &RunOptions) -> Result<u8, Failure> {
             Err(error) => retries.after_failed_login(error),
         };
         match pause {
-            Ok(pause) => sleep(options.time_left(retries.wait.start).map_or(pause, |left| left.min(pause))).await,
+            Ok(pause) => sleep(pause).await,
             Err(not_run) => break not_run,
         }
     };

@@ -1,12 +1,13 @@
 //! Limits how many runs wait on the server, so that the runs behind a hung one can't use up its connections.
 //!
-//! A run may wait in the server's queue only while it holds a *seat*. Seats are numbered named locks that all runs on a
+//! A run needs a *seat* to wait in the server's queue. Seats are numbered named locks that all runs on a
 //! server share, and there is one for every four connections that the server allows. If the run's account has its own
 //! connection limit, the run also needs one of that account's seats. A run that gets no seat disconnects, and polls
 //! (see the module `retries`).
 //!
-//! Polling never acquires a lock for which other sessions are always waiting, so a quarter of the seats is reserved
-//! (see [`Priority`]). The runs behind one hung job don't get those, and so can't keep other jobs from queuing.
+//! The *first waiter* of each lock needs no seat. Standby workers keep their seats indefinitely, and polling never
+//! acquires a lock for which other sessions are always waiting, so a run that depended on a seat might never start.
+//! There are no more first waiters than busy locks.
 //!
 //! We don't use the library's `Permits` for seats, because a suspended client can block those for everybody.
 
@@ -22,40 +23,28 @@ const PREFIX: &str = "named-lock:seat";
 /// The largest number of seats. It limits the size of the statement that tries them all.
 const MAX_SEATS: u64 = 256;
 
-/// Decides how many of the reserved seats a run may try.
-#[derive(Clone, Copy)]
-enum Priority {
-    /// The run may try none.
-    Normal,
-    /// The run has seen its lock pass to another holder while it polled, and may try half of them. Without that, it
-    /// would seldom get a seat, because a new run can take each seat that becomes free before the next poll.
-    Overtaken,
-    /// The run is the first waiter for its lock's name, and may try them all.
-    First,
-}
-
 /// The named locks that entitle a session to wait. They are freed with the session, or by [`Seat::release`].
 pub struct Seat(Vec<String>);
 
 impl Seat {
-    /// Takes a seat for a run of the lock `name`, without waiting. If the result is `None`, the caller must disconnect,
-    /// because the session may hold a part of a seat. `was_overtaken` is explained at [`Priority::Overtaken`].
+    /// Makes the session the first waiter of the lock `busy`, or else takes a seat, without waiting. `busy` is `None` if
+    /// the run needs to wait for a table. If the result is `None`, the caller must disconnect, because the session may
+    /// hold a part of a seat. [`seat_count`] explains `was_overtaken`.
     pub async fn take(
         conn: &mut AsyncMysqlConnection,
-        name: &LockName,
+        busy: Option<&LockName>,
         was_overtaken: bool,
     ) -> QueryResult<Option<Self>> {
-        let sql::Limits { for_server, for_account, account_hash, name_hash } = sql::limits(conn, name).await?;
-        let first_waiter = sql::acquire_any(conn, vec![format!("{PREFIX}:first:{name_hash}")]).await?;
-        let priority = match first_waiter {
-            Some(_) => Priority::First,
-            None if was_overtaken => Priority::Overtaken,
-            None => Priority::Normal,
-        };
-        let mut held = Vec::from_iter(first_waiter);
+        let sql::Limits { for_server, for_account, account_hash, name_hash } = sql::limits(conn, busy).await?;
+        if let Some(hash) = name_hash
+            && let Some(first) = sql::acquire_any(conn, vec![format!("{PREFIX}:first:{hash}")]).await?
+        {
+            return Ok(Some(Self(vec![first])));
+        }
+        let mut held = Vec::new();
         let account_seats = for_account.map(|limit| (format!("{PREFIX}:account:{account_hash}"), limit));
         for (prefix, limit) in account_seats.into_iter().chain([(PREFIX.to_owned(), for_server)]) {
-            let seats = (1..=seat_count(limit, priority)).map(|number| format!("{prefix}#{number}"));
+            let seats = (1..=seat_count(limit, was_overtaken)).map(|number| format!("{prefix}#{number}"));
             let Some(seat) = sql::acquire_any(conn, seats.collect()).await? else { return Ok(None) };
             held.push(seat);
         }
@@ -74,13 +63,12 @@ pub fn is_seat(name: &str) -> bool {
 }
 
 /// Returns how many seats a run may try if `limit` connections are allowed.
-fn seat_count(limit: u64, priority: Priority) -> u64 {
-    let eighths = match priority {
-        Priority::Normal => 6,
-        Priority::Overtaken => 7,
-        Priority::First => 8,
-    };
-    (MAX_SEATS.min(limit / 4) * eighths / 8).max(1)
+///
+/// An eighth of the seats is reserved for the runs that have seen their lock pass to another holder while they polled.
+/// Such a run would otherwise seldom get a seat, because a new run can take each free seat before the next poll.
+fn seat_count(limit: u64, was_overtaken: bool) -> u64 {
+    let all = MAX_SEATS.min(limit / 4);
+    (if was_overtaken { all } else { all * 7 / 8 }).max(1)
 }
 
 #[cfg(test)]
@@ -89,8 +77,8 @@ mod tests {
 
     #[test]
     fn there_is_at_least_one_seat_and_at_most_one_for_four_connections() {
-        let counts = |limit| [Priority::Normal, Priority::Overtaken, Priority::First].map(|it| seat_count(limit, it));
-        let expected = [[1, 1, 1], [1, 1, 1], [1, 1, 2], [3, 4, 5], [27, 32, 37], [192, 224, 256]];
+        let counts = |limit| [false, true].map(|was_overtaken| seat_count(limit, was_overtaken));
+        let expected = [[1, 1], [1, 1], [1, 2], [4, 5], [32, 37], [224, 256]];
         assert_eq!([1, 7, 8, 20, 151, 100_000].map(counts), expected);
     }
 }

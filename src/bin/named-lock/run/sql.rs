@@ -61,16 +61,16 @@ pub struct Limits {
     pub for_server: u64,
     pub for_account: Option<u64>,
     pub account_hash: u64,
-    pub name_hash: u64,
+    pub name_hash: Option<u64>,
 }
 
-pub async fn limits(conn: &mut AsyncMysqlConnection, name: &LockName) -> QueryResult<Limits> {
+pub async fn limits(conn: &mut AsyncMysqlConnection, name: Option<&LockName>) -> QueryResult<Limits> {
     // The session's `max_user_connections` is the account's own limit, or else the server's limit for each account.
-    let query = sql::<(Unsigned<BigInt>, BigInt, Unsigned<BigInt>, Unsigned<BigInt>)>(
+    let query = sql::<(Unsigned<BigInt>, BigInt, Unsigned<BigInt>, Nullable<Unsigned<BigInt>>)>(
         "SELECT CAST(@@GLOBAL.max_connections AS UNSIGNED), CAST(@@SESSION.max_user_connections AS SIGNED), \
          CAST(CRC32(CURRENT_USER()) AS UNSIGNED), CAST(CRC32(",
     );
-    let query = query.bind::<Text, _>(name.as_str()).sql(") AS UNSIGNED) LIMIT 1");
+    let query = query.bind::<Nullable<Text>, _>(name.map(LockName::as_str)).sql(") AS UNSIGNED) LIMIT 1");
     let (for_server, for_account, account_hash, name_hash): (_, i64, _, _) = query.get_result(conn).await?;
     let for_account = u64::try_from(for_account).ok().filter(|&limit| limit > 0);
     Ok(Limits { for_server, for_account, account_hash, name_hash })

@@ -8,6 +8,7 @@ use std::{
     hash::{BuildHasher, RandomState},
     io::ErrorKind,
     panic::{self, AssertUnwindSafe},
+    sync::atomic::Ordering::Relaxed,
     task::Poll,
     time::Duration,
 };
@@ -150,12 +151,27 @@ impl Address {
     }
 
     /// Logs in. With `ssl_mode=preferred`, retries without encryption if the server does not support TLS.
+    ///
+    /// The driver abandons its handshake with such a server, which counts towards blocking this host until a login
+    /// succeeds. Runs that poll a full server would soon reach that limit. So later logins begin without encryption,
+    /// and try TLS again only after a failure that may mean that the server has changed.
     async fn log_in(&self, opts: &Opts) -> mysql_async::Result<Conn> {
-        match connect_catching_panic(opts.clone()).await {
-            Err(mysql_async::Error::Driver(DriverError::NoClientSslFlagFromServer)) if self.tls.is_optional() => {
-                connect_catching_panic(OptsBuilder::from_opts(opts.clone()).ssl_opts(None).into()).await
+        let unencrypted = || connect_catching_panic(OptsBuilder::from_opts(opts.clone()).ssl_opts(None).into());
+        let mut refusal = None;
+        if self.lacks_tls.load(Relaxed) {
+            match unencrypted().await {
+                Err(error) if cause(&error) != Cause::Full => refusal = Some(error),
+                connected => return connected,
             }
-            connected => connected,
+        }
+        let connected = connect_catching_panic(opts.clone()).await;
+        let lacks_tls = self.tls.is_optional()
+            && matches!(connected, Err(mysql_async::Error::Driver(DriverError::NoClientSslFlagFromServer)));
+        self.lacks_tls.store(lacks_tls, Relaxed);
+        match refusal {
+            _ if !lacks_tls => connected,
+            Some(error) => Err(error),
+            None => unencrypted().await,
         }
     }
 

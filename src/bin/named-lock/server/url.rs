@@ -3,7 +3,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::AtomicBool},
     time::Duration,
 };
 
@@ -50,6 +50,9 @@ const IGNORED: &[&str] = &[
 pub struct Address {
     pub(super) opts: OptsBuilder,
     pub(super) tls: Tls,
+    /// Whether a login with `ssl_mode=preferred` has found that the server does not support TLS. All clones of this
+    /// address share the flag.
+    pub(super) lacks_tls: Arc<AtomicBool>,
     pub(super) connect_timeout: Duration,
     /// The record of accepted and refused passwords, which all clones of this address share.
     passwords: Arc<Mutex<Passwords>>,
@@ -114,7 +117,16 @@ impl Address {
             .client_found_rows(true);
         let with_password = given_url.filter(|_| url_opts.pass().is_some()).or(defaults.setting("password"));
         let password_source = with_password.map(|setting| setting.source.clone());
-        Ok(Self { opts, tls, connect_timeout, passwords: Arc::default(), password_source, display_name, bypassed_host })
+        Ok(Self {
+            opts,
+            tls,
+            lacks_tls: Arc::default(),
+            connect_timeout,
+            passwords: Arc::default(),
+            password_source,
+            display_name,
+            bypassed_host,
+        })
     }
 
     /// Fails if this address uses a value from `defaults` that could not be decoded.

@@ -31,7 +31,15 @@ impl Attempt<'_> {
         let holder = busy.holder();
         self.wait.was_overtaken |=
             mem::replace(&mut self.wait.last_holder, holder).is_some_and(|last| Some(last) != holder);
-        self.seat = Seat::take(conn, self.options.name(), self.wait.was_overtaken).await?;
+        let job = &self.options.job;
+        let lock = match busy {
+            // With these options, runs of the same name may have separate locks.
+            RunError::Lock(NamedLockError::Timeout { name, .. }) if job.lock_per_key || job.per_database => Some(name),
+            // Permits and shared locks consist of several locks on the server, but count as one here.
+            RunError::Lock(_) => Some(self.options.name()),
+            _ => None,
+        };
+        self.seat = Seat::take(conn, lock, self.wait.was_overtaken).await?;
         self.is_trying = self.seat.is_none();
         if self.seat.is_some() && is_job {
             limit_table_waits(conn, self.table_wait()).await?;

@@ -3,7 +3,7 @@
 //! A run *polls* if it may wait for its lock, but can't keep a connection: it has got no seat (see the module `seats`),
 //! or the server is full. Each poll is an ordinary attempt, so it acquires the lock or a seat if one is free.
 
-use std::time::Duration;
+use std::{mem, time::Duration};
 
 use tokio::time::Instant;
 
@@ -26,15 +26,16 @@ const LONG_WAIT: Duration = Duration::from_secs(20);
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 
-/// The shortest pause, for a run that was overtaken and whose time is running out.
-const URGENT_PAUSE: Duration = Duration::from_millis(25);
+/// A pause shrinks to a quarter of the time that the run has left, but not below this time.
+const URGENT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Each pause is longer by up to this multiple of the last poll's duration, but by no more than the run has waited.
 /// Otherwise many runs would be connected at any moment if the server is overloaded, if the network is slow, or if each
 /// poll waits for a locked table.
 const PAUSE_PER_POLL_TIME: u32 = 20;
 
-/// A run reports a full server only after this time, because a burst of runs can fill a server for a moment.
+/// A burst of runs can fill a server for a moment, but a server that stays full for this long has an outage. Waiting
+/// may never end that outage, because the connections may belong to outer runs whose commands have started this run.
 const BRIEFLY_FULL: Duration = Duration::from_secs(10);
 
 pub struct Retries<'a> {
@@ -42,11 +43,12 @@ pub struct Retries<'a> {
     pub wait: Wait,
     backoff: Duration,
     is_polling: bool,
-    /// Whether the last poll failed because the server was down or read-only.
+    /// Whether the last try has found the server down or read-only, or has lost its connection.
     was_down: bool,
+    /// When a try first found the server full, if all tries since then have found it full or unreachable.
+    full_since: Option<Instant>,
     /// Why the last poll that reached the lock did not acquire it.
     busy: Option<Failure>,
-    has_reported_full_server: bool,
     has_reported_denial: bool,
 }
 
@@ -64,8 +66,8 @@ impl<'a> Retries<'a> {
             backoff: FIRST_BACKOFF,
             is_polling: false,
             was_down: false,
+            full_since: None,
             busy: None,
-            has_reported_full_server: false,
             has_reported_denial: false,
         }
     }
@@ -74,42 +76,33 @@ impl<'a> Retries<'a> {
         self.is_polling
     }
 
+    /// Returns the time until `--timeout` expires, or `None` if the wait has no time limit.
+    pub fn time_left(&self) -> Option<Duration> {
+        self.options.time_left(self.wait.start)
+    }
+
     /// Handles a failed login. Returns the pause before the next attempt, or the reason why the run ends.
     pub fn after_failed_login(&mut self, error: ConnectError) -> Result<Duration, NotRun> {
         let (cause, failure) = (error.cause, Failure::from(error));
-        let has_time = self.options.time_left(self.wait.start) != Some(Duration::ZERO);
+        if !matches!(cause, Cause::Full | Cause::Down) {
+            self.full_since = None;
+        }
         match cause {
-            Cause::Full if has_time => {
-                if self.busy.is_none() && self.wait.start.elapsed() >= BRIEFLY_FULL && !self.has_reported_full_server {
-                    self.has_reported_full_server = true;
-                    self.report(&failure, "until one is free");
-                }
-                Ok(self.poll_pause(Duration::ZERO))
-            }
-            // Many runs may reach their timeout together, and fill the server with their last attempts.
-            Cause::Full => Err(match self.busy.take() {
-                Some(busy) => NotRun::timed_out(busy, self.options),
-                None => NotRun::Refused(failure),
-            }),
-            // Later polls send nothing until the file has another password, so they can't lock the account.
-            Cause::Denied if has_time && self.busy.is_some() && self.options.server.has_password_file() => {
-                if !std::mem::replace(&mut self.has_reported_denial, true) {
-                    self.report(&failure, "until --password-file has the new password");
-                }
-                Ok(self.poll_pause(Duration::ZERO))
-            }
-            Cause::Denied | Cause::Other => Err(NotRun::Refused(failure)),
+            Cause::Full => self.after_full_server(failure),
+            Cause::Denied => self.after_denial(failure),
             Cause::Down | Cause::Silent => self.after_outage(failure, cause == Cause::Silent, Duration::ZERO),
+            Cause::Other => Err(NotRun::Refused(failure)),
         }
     }
 
     /// Handles an attempt that has kept its connection for the time `lasted`, and has not run the command. Returns the
     /// pause before the next attempt, or the reason why the run ends.
     pub fn after_attempt(&mut self, not_run: NotRun, lasted: Duration) -> Result<Duration, NotRun> {
+        self.full_since = None;
         match not_run {
             NotRun::NoSeat(busy) => {
                 (self.busy, self.was_down) = (Some(busy), false);
-                Ok(self.poll_pause(lasted))
+                Ok(self.poll_pause(lasted, self.pause_limit()))
             }
             NotRun::Disconnected(failure) => {
                 let is_silent = failure.kind == FailureKind::NoResponse;
@@ -119,12 +112,44 @@ impl<'a> Retries<'a> {
         }
     }
 
+    fn after_full_server(&mut self, failure: Failure) -> Result<Duration, NotRun> {
+        self.was_down = false;
+        let until_outage = BRIEFLY_FULL.saturating_sub(self.full_since.get_or_insert_with(Instant::now).elapsed());
+        let left = self.time_left().unwrap_or(until_outage);
+        if left.is_zero() {
+            // Many runs may reach their timeout together, and fill the server with their last attempts. That is not an
+            // outage, so report the busy lock.
+            return Err(match self.busy.take().filter(|_| !until_outage.is_zero()) {
+                Some(busy) => NotRun::timed_out(busy, self.options),
+                None => NotRun::Refused(failure),
+            });
+        }
+        self.report_retry(&failure);
+        // Don't hurry at a full server, because the runs would take each free connection before the application can.
+        Ok(self.poll_pause(Duration::ZERO, (left / 4).clamp(FIRST_PAUSE, LONGEST_PAUSE)))
+    }
+
+    fn after_denial(&mut self, failure: Failure) -> Result<Duration, NotRun> {
+        self.was_down = false;
+        if self.time_left() == Some(Duration::ZERO) || self.busy.is_none() || !self.options.server.has_password_file() {
+            return Err(NotRun::Refused(failure));
+        }
+        if !mem::replace(&mut self.has_reported_denial, true) {
+            spawn_print_stderr(format!(
+                "waiting for `{}` without a connection until --password-file has the new password: {failure}",
+                self.options.name()
+            ));
+        }
+        // Later polls send nothing until the file has another password, so they can't lock the account.
+        Ok(self.poll_pause(Duration::ZERO, self.pause_limit()))
+    }
+
     fn after_outage(&mut self, failure: Failure, is_silent: bool, lasted: Duration) -> Result<Duration, NotRun> {
         self.wait.was_disconnected = lasted > LONG_WAIT;
         // Without `--timeout`, give up unless the run has already waited. If we retried after every failure, the runs
         // that cron starts would pile up unnoticed while the server is down. Like a run that waits on the server, a run
         // that polls outlasts a frozen server, and any other failure that occurs only once.
-        let retries = match self.options.time_left(self.wait.start) {
+        let retries = match self.time_left() {
             Some(left) => !left.is_zero(),
             None => self.wait.was_disconnected || (self.is_polling && (is_silent || !self.was_down)),
         };
@@ -132,51 +157,44 @@ impl<'a> Retries<'a> {
         if !retries {
             return Err(NotRun::Refused(failure));
         }
-        if self.options.verbose {
-            spawn_print_stderr(format!("{failure}; retrying"));
-        }
+        self.report_retry(&failure);
         if self.is_polling {
-            return Ok(self.poll_pause(Duration::ZERO));
+            return Ok(self.poll_pause(Duration::ZERO, self.pause_limit()));
         }
         let next = MAX_BACKOFF.min(self.backoff * 2);
-        Ok(std::mem::replace(&mut self.backoff, next))
+        let pause = mem::replace(&mut self.backoff, next).min(self.pause_limit());
+        Ok(self.within_timeout(pause))
     }
 
     /// Switches to polling, and returns the pause after a poll that was connected for the time `lasted`.
-    fn poll_pause(&mut self, lasted: Duration) -> Duration {
+    fn poll_pause(&mut self, lasted: Duration, limit: Duration) -> Duration {
         self.is_polling = true;
-        let left = self.options.time_left(self.wait.start).filter(|_| self.wait.was_overtaken);
-        let longest = longest_pause(self.wait.start.elapsed(), lasted, left);
-        longest - random_up_to(longest / 2)
+        let longest = longest_pause(self.wait.start.elapsed(), lasted, limit);
+        self.within_timeout(longest - random_up_to(longest / 2))
     }
 
-    fn report(&self, failure: &Failure, until: &str) {
-        spawn_print_stderr(format!("waiting for `{}` without a connection {until}: {failure}", self.options.name()));
+    /// Returns the limit for a pause, which shrinks as `--timeout` runs out. Runs that slept until their timeout would
+    /// miss a free lock, and then defeat each other in their last attempts, which can't wait.
+    fn pause_limit(&self) -> Duration {
+        self.time_left().map_or(LONGEST_PAUSE, |left| (left / 4).clamp(URGENT_PAUSE, LONGEST_PAUSE))
+    }
+
+    fn within_timeout(&self, pause: Duration) -> Duration {
+        self.time_left().map_or(pause, |left| left.min(pause))
+    }
+
+    fn report_retry(&self, failure: &Failure) {
+        if self.options.verbose {
+            spawn_print_stderr(format!("{failure}; retrying"));
+        }
     }
 }
 
-/// `left` is the time until `--timeout` expires, if other runs have overtaken this one. The run then polls
-/// more often as its time runs out, so that it gets a seat before newer runs do.
-fn longest_pause(waited: Duration, poll_time: Duration, left: Option<Duration>) -> Duration {
-    let limit = left.map_or(LONGEST_PAUSE, |left| (left / 32).clamp(URGENT_PAUSE, LONGEST_PAUSE));
+/// Returns the upper bound of the random pause after a poll. `limit` does not apply to the share for a slow poll,
+/// because that share protects the server.
+fn longest_pause(waited: Duration, poll_time: Duration, limit: Duration) -> Duration {
     (FIRST_PAUSE + waited / 2).min(limit) + waited.min(poll_time * PAUSE_PER_POLL_TIME)
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_pause_grows_with_the_wait_up_to_a_limit_and_is_longer_after_a_slow_poll() {
-        let pause =
-            |(waited, poll_time)| longest_pause(Duration::from_secs(waited), Duration::from_secs(poll_time), None);
-        let pauses = [(0, 0), (10, 0), (86_400, 0), (10, 1), (86_400, 1)].map(pause);
-        assert_eq!(pauses, [1, 6, 30, 16, 50].map(Duration::from_secs));
-    }
-
-    #[test]
-    fn the_pause_of_an_overtaken_run_shrinks_as_its_time_runs_out() {
-        let pause = |left| longest_pause(Duration::from_hours(1), Duration::ZERO, Some(Duration::from_secs(left)));
-        assert_eq!([3600, 32, 0].map(pause), [30_000, 1_000, 25].map(Duration::from_millis));
-    }
-}
+mod tests;

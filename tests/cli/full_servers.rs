@@ -1,0 +1,74 @@
+//! Tests runs at a server or an account that has no free connection.
+
+use diesel::connection::SimpleConnection;
+
+use crate::{fixture::*, site::*};
+
+#[test]
+fn only_a_run_that_may_wait_waits_for_a_full_server_or_account() {
+    // Errors 1040, 1226 and 1203, in that order.
+    for (option, for_account) in
+        [("--max-connections=10", 0), ("--max-connections=151", 9), ("--max-user-connections=9", 0)]
+    {
+        let mut site = Site::with_option(option, for_account);
+        let application = [(); 9].map(|()| site.connect_as_application());
+        for option in ["-n", "-w=1"] {
+            assert_failure(&site.start(&format!("x {option} true")).finish(), 69, "connections");
+        }
+        let run = site.start("x true");
+        site.wait_for_logins(2);
+        drop(application);
+        assert_all_succeed([run]);
+    }
+}
+
+#[test]
+fn a_timeout_counts_as_a_busy_lock_even_if_the_server_is_full_at_the_end() {
+    let (mut site, _seated) = Site::without_a_free_seat();
+    let mut run = site.queue("hung -w 8 -E 9 true");
+    let _application = [(); 3].map(|()| site.connect_as_application());
+    assert_eq!(run.status(), 9, "{}", run.stderr);
+}
+
+#[test]
+fn no_run_of_a_burst_fails() {
+    let site = Site::allowing(20, 0);
+    assert_all_succeed((0..30).map(|_| site.start("x true")).collect::<Vec<_>>());
+}
+
+#[test]
+fn nested_runs_end_if_the_outer_ones_have_all_connections() {
+    let site = Site::allowing(151, 3);
+    let mut runs = ["a", "b", "c"].map(|name| site.start_script(name, "echo ready; cat; named-lock run inner true"));
+    runs.iter().for_each(|run| run.stdout.wait_for("ready"));
+    runs.iter_mut().for_each(|run| run.close_input());
+    // The first run that gives up frees a connection, so the others may succeed.
+    let failed: Vec<_> = runs.iter_mut().map(|run| run.finish()).filter(|ended| ended.status != 0).collect();
+    assert!(!failed.is_empty());
+    failed.iter().for_each(|ended| assert_failure(ended, 69, "max_user_connections"));
+}
+
+#[test]
+fn a_run_fails_if_its_account_has_used_up_its_hourly_connections() {
+    let mut site = Site::allowing(151, 0);
+    site.root.batch_execute("ALTER USER app WITH MAX_CONNECTIONS_PER_HOUR 1; FLUSH PRIVILEGES").unwrap();
+    drop(site.connect_as_application());
+    assert_failure(&site.start("x true").finish(), 69, "max_connections_per_hour");
+}
+
+/// The driver abandons its handshake if the server does not offer TLS, and a server blocks a host after 100 abandoned
+/// handshakes without a successful login.
+#[test]
+fn with_preferred_encryption_only_the_first_try_at_a_server_without_tls_abandons_a_handshake() {
+    let mut site = Site::without_tls(1);
+    let application = site.connect_as_application();
+    let before = site.status("CONNECTIONS");
+    let run = site.start("x -w 1h --verbose true");
+    let tries = || run.stderr.to_string().matches("retrying").count() as i64;
+    site.wait_for_logins(5);
+    // One connection has the abandoned handshake, and the last try may not have been reported yet.
+    let logins = site.status("CONNECTIONS") - before;
+    assert!(logins <= tries() + 2, "{logins} logins: {}", run.stderr);
+    drop(application);
+    assert_all_succeed([run]);
+}

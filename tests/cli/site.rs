@@ -1,0 +1,138 @@
+//! A server with few connections, for the tests of runs that must wait for a connection or a seat.
+
+use diesel::{connection::SimpleConnection, prelude::*};
+use tempfile::NamedTempFile;
+use test_server::Server;
+use testkit::{
+    clusters::{self, process_list},
+    common::{PATIENCE, get_lock, is_mysql, number, release_lock, wait_until},
+    program::Program,
+};
+
+use crate::{fixture::*, login::url_of};
+
+/// A part of the message of a run that waits without a connection.
+pub const NOTICE: &str = "without a connection";
+
+/// The condition for a session that waits in the server's queue.
+pub const IS_QUEUED: &str = "STATE = 'User lock'";
+
+/// A server on which the application and the runs share the account `app`.
+pub struct Site {
+    pub root: MysqlConnection,
+    pub url: String,
+    pub error_log: NamedTempFile,
+    pub server: Server,
+}
+
+impl Site {
+    /// Starts a server that allows `for_server` connections, and `for_account` to `app`. Zero means no limit of its
+    /// own.
+    pub fn allowing(for_server: u32, for_account: u32) -> Self {
+        Self::with_option(&format!("--max-connections={for_server}"), for_account)
+    }
+
+    /// Starts a server with the command line `option`, which allows `for_account` connections to `app`.
+    pub fn with_option(option: &str, for_account: u32) -> Self {
+        let error_log = NamedTempFile::with_suffix(".err").unwrap();
+        let server = clusters::start(&[option, &format!("--log-error={}", error_log.path().display())]);
+        let mut root = connect_to(&server);
+        let account = format!("CREATE USER app IDENTIFIED BY 'old' WITH MAX_USER_CONNECTIONS {for_account}");
+        root.batch_execute(&format!("{account}; GRANT SELECT, INSERT, UPDATE ON test.* TO app")).unwrap();
+        root.batch_execute(&finish(bare_tool(&["init"])).stdout).unwrap();
+        Self { root, url: url_of("app:old", server.tcp_url()), error_log, server }
+    }
+
+    /// Starts a server that does not offer TLS, for runs that prefer to encrypt.
+    pub fn without_tls(for_account: u32) -> Self {
+        let mut site = Self::with_option(if is_mysql() { "--tls-version=" } else { "--skip-ssl" }, for_account);
+        site.url += "?ssl_mode=preferred";
+        site
+    }
+
+    /// Starts a server with a single seat, and a run that takes that seat and waits for the lock `hung`.
+    pub fn without_a_free_seat() -> (Self, Program) {
+        let mut site = Self::allowing(151, 4);
+        site.hold("hung");
+        site.pose_as_first_waiter("hung");
+        let seated = site.queue("hung true");
+        (site, seated)
+    }
+
+    /// Without the `FLUSH`, MySQL 5.7 keeps the old limit for as long as the account has a session.
+    pub fn set_account_limit(&mut self, limit: u32) {
+        let alter = format!("ALTER USER app WITH MAX_USER_CONNECTIONS {limit}; FLUSH PRIVILEGES");
+        self.root.batch_execute(&alter).unwrap();
+    }
+
+    pub fn hold(&mut self, name: &str) {
+        assert_eq!(get_lock(&mut self.root, name, 0), Some(1));
+    }
+
+    /// Acquires the lock that marks the first waiter for `name`, so that each run for that name needs a seat.
+    pub fn pose_as_first_waiter(&mut self, name: &str) {
+        let query = format!("SELECT GET_LOCK({}, 0) AS number", first_waiter_lock(name));
+        assert_eq!(number(&mut self.root, &query), Some(1));
+    }
+
+    pub fn release(&mut self, name: &str) {
+        assert_eq!(release_lock(&mut self.root, name), Some(1));
+    }
+
+    pub fn start(&self, arguments: &str) -> Program {
+        let arguments: Vec<_> = ["run"].into_iter().chain(arguments.split(' ')).collect();
+        Program::start(&mut tool_at(&self.url, &arguments))
+    }
+
+    /// Starts a run whose command is the shell script `script`.
+    pub fn start_script(&self, name: &str, script: &str) -> Program {
+        Program::start(&mut tool_at(&self.url, &["run", name, "-c", script]))
+    }
+
+    /// Starts a run, and waits until it either waits on the server or says that it has no seat.
+    pub fn queue(&mut self, arguments: &str) -> Program {
+        let (before, run) = (self.sessions(IS_QUEUED), self.start(arguments));
+        wait_until("the run to wait", || !run.stderr.to_string().is_empty() || self.sessions(IS_QUEUED) > before);
+        assert!(!has_failed(&run), "{}", run.stderr);
+        run
+    }
+
+    /// Counts the sessions that hold one of the server's seats.
+    pub fn seated(&mut self) -> i64 {
+        let seats = (1..=40).map(|seat| format!("(IS_USED_LOCK('named-lock:seat#{seat}') IS NOT NULL)"));
+        number(&mut self.root, &format!("SELECT {} AS number", seats.collect::<Vec<_>>().join(" + "))).unwrap()
+    }
+
+    pub fn sessions(&mut self, condition: &str) -> i64 {
+        let query = format!("SELECT COUNT(*) AS number FROM {} WHERE USER = 'app' AND {condition}", process_list());
+        number(&mut self.root, &query).unwrap()
+    }
+
+    pub fn status(&mut self, variable: &str) -> i64 {
+        let schema = if is_mysql() { "performance_schema" } else { "information_schema" };
+        let value = "SELECT CAST(VARIABLE_VALUE AS SIGNED) AS number";
+        number(&mut self.root, &format!("{value} FROM {schema}.global_status WHERE VARIABLE_NAME = '{variable}'"))
+            .unwrap()
+    }
+
+    pub fn wait_for_logins(&mut self, count: i64) {
+        let before = self.status("CONNECTIONS");
+        wait_until("more logins", || self.status("CONNECTIONS") >= before + count);
+    }
+
+    /// Connects as the application, and retries while the server or the account is full.
+    pub fn connect_as_application(&self) -> MysqlConnection {
+        testkit::common::wait_for_some("a free connection", || MysqlConnection::establish(&self.url).ok())
+    }
+}
+
+fn has_failed(run: &Program) -> bool {
+    run.stderr.to_string().lines().any(|line| !line.contains(NOTICE))
+}
+
+#[track_caller]
+pub fn assert_all_succeed(runs: impl IntoIterator<Item = Program>) {
+    for mut run in runs {
+        assert_eq!(run.status_within(2 * PATIENCE), 0, "{}", run.stderr);
+    }
+}
