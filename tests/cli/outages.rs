@@ -18,7 +18,7 @@ use testkit::{
     program::Program,
 };
 
-use crate::{fixture::*, login::url_of, run_as_job::Job};
+use crate::{fixture::*, login::url_of, run_as_job::Job, site::Site};
 
 /// Simulates a backup by locking the crate's tables until the returned connection is dropped.
 fn start_backup(database: &Database, mode: &str) -> DbConnection {
@@ -211,6 +211,7 @@ fn runs_and_leaders_work_on_a_server_without_innodb() {
 
 /// These tests sleep, because the behaviour under test depends on how long a stall or a wait lasts.
 mod slow {
+    use test_server::Server;
     use testkit::{
         clusters::{signal, wait_until_waiting_on},
         proxy::Proxy,
@@ -374,15 +375,55 @@ mod slow {
     }
 
     #[test]
-    fn recording_a_success_waits_for_a_backup_only_within_the_idle_limit() {
-        let jobs = [(); 2].map(|()| Job::new());
-        let mut patient = jobs[0].start_running("-n --once-for v1 --idle-limit 10m");
-        let mut impatient = jobs[1].start_running("--once-for v1 --idle-limit 12");
-        let backups = jobs.each_ref().map(|job| start_backup(&job.0, "READ"));
-        patient.close_input();
-        assert_eq!(impatient.finish().status, 76);
-        drop(backups);
-        assert_eq!(patient.status(), 0, "{}", patient.stderr);
+    fn a_success_is_recorded_after_a_backup_that_outlasts_the_idle_limit() {
+        // The second account has no connection left for a probe, as when the application's writes pile up.
+        let sites = [0, 1].map(|limit| Site::allowing(151, limit));
+        let runs = sites.map(|mut site| {
+            let mut run = site.start("job -n --once-for v1 --idle-limit 12 -c echo\tready;cat");
+            run.stdout.wait_for("ready");
+            site.root.batch_execute("LOCK TABLES named_lock_ledger READ").unwrap();
+            run.close_input();
+            (site, run)
+        });
+        runs.iter().for_each(|(_, run)| run.stderr.wait_for("job `job`"));
+        // Allow time for a second message.
+        sleep(Duration::from_secs(5));
+        for (mut site, mut run) in runs {
+            assert_eq!(get_lock(&mut site.root, "job", 0), Some(0));
+            site.root.batch_execute("UNLOCK TABLES").unwrap();
+            let ended = run.finish();
+            assert_failure(&ended, 0, "backup");
+            assert_short(&ended.stderr);
+            assert_eq!(site.start("job --once-for v1 --done-exit-code 9 true").status(), 9);
+        }
+    }
+
+    #[test]
+    fn the_wait_to_record_a_success_ends_if_the_server_freezes_or_the_connection_is_gone() {
+        let faults: [fn(&Server, &Proxy); 3] = [
+            |server, _| signal(server, Signal::STOP),
+            |_, proxy| proxy.close(),
+            // A failover leaves the connection hanging.
+            |_, proxy| proxy.redirect_to(server()),
+        ];
+        let runs = faults.map(|fault| {
+            let mut site = Site::allowing(151, 0);
+            let proxy = Proxy::to(&site.server);
+            site.url = proxy.url().to_owned();
+            let mut run = site.start("job --once-for v1 --idle-limit 12 -c echo\tready;cat");
+            run.stdout.wait_for("ready");
+            site.root.batch_execute("LOCK TABLES named_lock_ledger READ").unwrap();
+            run.close_input();
+            (site, proxy, run, fault)
+        });
+        for (site, proxy, run, fault) in &runs {
+            run.stderr.wait_for("backup");
+            fault(&site.server, proxy);
+        }
+        for (_site, _proxy, mut run, _) in runs {
+            assert_eq!(run.status(), 76, "{}", run.stderr);
+            run.stderr.wait_for("mark-done");
+        }
     }
 
     #[test]

@@ -9,7 +9,12 @@ use diesel_named_lock::{
 };
 use tokio::time::{Instant, sleep};
 
-use crate::{failure::Failure, output::spawn_print_stderr, server::Address, sql::disconnect};
+use crate::{
+    failure::Failure,
+    output::spawn_print_stderr,
+    server::{Address, ConnectError},
+    sql::disconnect,
+};
 
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
 const LONGEST_PAUSE: Duration = Duration::from_mins(1);
@@ -24,7 +29,7 @@ pub async fn report(address: Address, lock: NamedLock) {
     loop {
         sleep(pause).await;
         pause *= 2;
-        let holders = query_holders(&address, &lock).await;
+        let holders = query_holders(&address, &lock).await.map_err(Failure::from).flatten();
         if !has_failed && let Err(failure) = &holders {
             spawn_print_stderr(format!("waiting for `{name}`; could not determine its holder: {failure}"));
         }
@@ -65,11 +70,15 @@ fn describe(first: &SessionInfo, count: usize) -> String {
     format!("{}{others}", first.clone().without_values())
 }
 
-async fn query_holders(address: &Address, lock: &NamedLock) -> Result<Vec<SessionInfo>, Failure> {
+/// Queries the holders of `lock` on a new connection. The outer error is that of the login.
+pub async fn query_holders(
+    address: &Address,
+    lock: &NamedLock,
+) -> Result<Result<Vec<SessionInfo>, Failure>, ConnectError> {
     let mut conn = address.connect_unless_denied(None).await?;
     let holders = holders(&mut conn, lock).await.map_err(Failure::unavailable);
     disconnect(conn).await;
-    holders
+    Ok(holders)
 }
 
 fn seconds_since(start: Instant) -> humantime::FormattedDuration {

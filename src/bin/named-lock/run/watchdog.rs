@@ -2,18 +2,23 @@
 //! module `heartbeat` watches the connection instead.
 //!
 //! During the wait for the lock, the watchdog sends *probes*. A probe opens a second connection and checks that the
-//! server still has our waiting session, or that somebody holds the lock.
+//! server still has our waiting session, or that somebody holds the lock. While a job waits to record its success,
+//! probes check that the server is still working on that.
 
 use std::{future::pending, time::Duration};
 
-use diesel_named_lock::nonblocking::{NamedLock, operator::holders};
+use diesel_named_lock::{
+    SessionInfo,
+    nonblocking::{NamedLock, operator::holders},
+};
 use tokio::{
     sync::watch,
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 
-use super::{launcher::launcher, signals::Signals, sql};
+use super::{launcher::launcher, options::RunOptions, signals::Signals, sql, waiting};
 use crate::{
+    exit_status,
     output::spawn_print_stderr,
     server::{Address, Cause, ConnectError, RESPONSE_LIMIT},
     sql::disconnect,
@@ -33,6 +38,10 @@ const MAX_FAILED_PROBES: u32 = 2;
 /// server can still record the run.
 const STOP_DELAY: Duration = Duration::from_secs(2);
 
+/// A statement that has run for this long is waiting for something. The server reports the time in whole seconds, so a
+/// brief statement may seem to have run for one second.
+const BLOCKED_TIME: Duration = Duration::from_secs(2);
+
 const DENIED: &str = "but may miss a failover until --password-file has the new password or the run is restarted";
 
 /// The progress of an attempt: waiting for the lock, running the command, or finishing after the command has ended.
@@ -45,14 +54,13 @@ pub enum Phase {
 }
 
 pub struct Watchdog<'a> {
+    pub options: &'a RunOptions,
     pub address: &'a Address,
     pub lock: &'a NamedLock,
     /// The connection id of the session that waits.
     pub session: u64,
     /// The time limit for everything before the command starts, including the wait for the lock.
     pub limit_before: Duration,
-    /// The time limit for recording the run and releasing the lock after the command has ended.
-    pub limit_after: Duration,
 }
 
 impl Watchdog<'_> {
@@ -61,13 +69,51 @@ impl Watchdog<'_> {
     pub async fn expired(&self, mut phases: watch::Receiver<Phase>) -> Phase {
         loop {
             let phase = *phases.borrow_and_update();
+            let has_ended = matches!(phase, Phase::Ended(_));
             tokio::select! {
                 biased;
                 Ok(()) = phases.changed() => continue,
                 _ = timeout(self.limit_before, self.connection_dead()), if phase == Phase::Waiting => {}
-                _ = timeout(self.limit_after, stop_requested()), if matches!(phase, Phase::Ended(_)) => {}
+                () = self.end_overdue(phase == Phase::Ended(exit_status::OK)), if has_ended => {}
+                () = stop_requested(), if has_ended => {}
             }
             return phase;
+        }
+    }
+
+    /// Completes when the time for recording the run and releasing the lock is up.
+    ///
+    /// A job would run again if its success were not recorded, and a backup may lock the ledger for hours. So for a job
+    /// that `has_succeeded`, the time starts again whenever a probe finds that the server is still working on the run.
+    async fn end_overdue(&self, has_succeeded: bool) {
+        let (limit, start) = (self.options.idle_limit.max(RESPONSE_LIMIT), Instant::now());
+        if !has_succeeded || !self.options.job.is_given() {
+            return sleep(limit).await;
+        }
+        let mut needs_report = !self.options.quiet;
+        while timeout(limit, self.holder_blocked(PROBE_INTERVAL.min(limit / 3))).await.is_ok() {
+            if needs_report && start.elapsed() >= limit {
+                needs_report = false;
+                spawn_print_stderr(format!(
+                    "job `{}` has succeeded, and keeps its lock until it can record that; a backup may have locked \
+                     the table `named_lock_ledger`; if you stop this run, the job may run again",
+                    self.options.name()
+                ));
+            }
+        }
+    }
+
+    /// Sends a probe after each `pause`, and completes when one finds that the lock's holder is waiting in a statement.
+    async fn holder_blocked(&self, pause: Duration) {
+        loop {
+            sleep(pause).await;
+            match timeout(RESPONSE_LIMIT, waiting::query_holders(self.address, self.lock)).await {
+                Ok(Ok(Ok(holders))) if holders.iter().any(is_blocked) => return,
+                // A refusal also shows that the server responds. The application's writes often fill a server during a
+                // backup, and the password may have changed during a long job.
+                Ok(Err(ConnectError { cause: Cause::Full | Cause::Denied, .. })) => return,
+                _ => {}
+            }
         }
     }
 
@@ -109,6 +155,10 @@ impl Watchdog<'_> {
         disconnect(conn).await;
         Ok(is_gone)
     }
+}
+
+fn is_blocked(session: &SessionInfo) -> bool {
+    session.statement.is_some() && session.state_for >= Some(BLOCKED_TIME)
 }
 
 /// Completes about [`STOP_DELAY`] after this process receives a signal that asks it to stop.

@@ -97,8 +97,7 @@ pub async fn attempt(
         Err(failure) => return attempt.conclude(conn, Err(failure.into())).await,
     };
     let limit_before = attempt.time_left().saturating_add(RESPONSE_LIMIT + job.map_or(Duration::ZERO, |_| JOB_DELAY));
-    let watchdog =
-        Watchdog { address, lock: &lock, session, limit_before, limit_after: options.idle_limit.max(RESPONSE_LIMIT) };
+    let watchdog = Watchdog { options, address, lock: &lock, session, limit_before };
     let work = attempt.try_then_wait(conn, &lock, job);
     let started = Instant::now();
     let stuck = tokio::select! {

@@ -12,7 +12,7 @@ use diesel_named_lock::{
     },
 };
 
-use super::{Attempt, SHORTEST_TABLE_WAIT};
+use super::Attempt;
 use crate::{
     exit_status,
     failure::Failure,
@@ -127,11 +127,8 @@ impl Attempt<'_> {
         let token = if self.options.fenced { Some(token::issue(conn, self.options, &held).await?) } else { None };
         variables.push(("NAMED_LOCK_TOKEN", token));
         if self.options.job.is_given() {
-            // From now on, wait up to `--idle-limit` for a locked table, even with `--no-wait`. The wait is worthwhile,
-            // because the job would run again if we failed to record its success.
-            limit_table_waits(conn, self.options.idle_limit.max(SHORTEST_TABLE_WAIT))
-                .await
-                .map_err(Failure::unavailable)?;
+            // From now on, the watchdog decides how long to wait for a locked table, even with `--no-wait`.
+            limit_table_waits(conn, Duration::MAX).await.map_err(Failure::unavailable)?;
         }
         let heartbeat = Heartbeat { options: self.options, phase: self.phase, name: held, idle_limit: self.idle_limit };
         self.command_outcome = heartbeat.run(conn, &variables).await;
