@@ -156,6 +156,38 @@ fn a_job_is_retried_after_a_signal_from_its_terminal_or_to_its_group_however_lon
     }
 }
 
+/// Starts a job whose script ignores SIGHUP, and waits until `named-lock` has had the chance to notice that.
+fn start_job_that_ignores_sighup(job: &Job) -> (Terminal, Program, Pid) {
+    let script = r#"trap '' HUP; trap 'echo "got $((++count))"' USR1; trap 'exit 0' USR2"#;
+    let (terminal, program, group) = start_job(job, script);
+    for count in 1..=2 {
+        kill_process(group, Signal::USR1).unwrap();
+        program.stdout.wait_for(&format!("got {count}"));
+    }
+    (terminal, program, group)
+}
+
+#[test]
+fn a_job_that_ignores_sighup_succeeds() {
+    for hang_up in [kill_process_group, kill_process] {
+        let job = Job::new();
+        let (_terminal, mut program, group) = start_job_that_ignores_sighup(&job);
+        hang_up(group, Signal::HUP).unwrap();
+        kill_process(group, Signal::USR2).unwrap();
+        assert_eq!(program.status(), 0, "{}", program.stdout);
+        job.assert_run("--once-per 36500d echo ran", 75, "");
+    }
+}
+
+#[test]
+fn a_job_that_begins_to_ignore_sighup_in_its_handler_is_retried() {
+    let job = Job::new();
+    let (_terminal, mut program, group) = start_job(&job, r#"trap 'trap "" HUP; sleep 2; exit 0' HUP"#);
+    kill_process_group(group, Signal::HUP).unwrap();
+    assert_eq!(program.status(), 128 + 1, "{}", program.stdout);
+    job.assert_run("--once-per 36500d printenv NAMED_LOCK_ATTEMPT", 0, "2");
+}
+
 /// The kernel sends SIGHUP only to the leader of the terminal's session. That is `named-lock` here, and under `ssh -t`.
 #[test]
 fn a_job_whose_terminal_hangs_up_is_retried_however_long_its_trap_takes() {

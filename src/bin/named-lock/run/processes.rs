@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use rustix::process::Pid;
+use rustix::process::{Pid, Signal};
 
 /// The unit of the times in `/proc/PID/stat`.
 const TICK_MILLIS: u64 = 10;
@@ -28,6 +28,8 @@ pub struct Process {
     pub processor_time: Duration,
     /// The system's [`uptime`] when the process started. Always zero on systems other than Linux.
     pub started: Duration,
+    /// Whether the process ignores SIGHUP, as it does under nohup(1). Always false on systems other than Linux.
+    pub ignores_hangup: bool,
 }
 
 impl Process {
@@ -41,6 +43,7 @@ impl Process {
             is_busy: false,
             processor_time: Duration::ZERO,
             started: Duration::ZERO,
+            ignores_hangup: false,
         })
     }
 }
@@ -99,6 +102,7 @@ fn from_stat(folder: &Path) -> Option<Process> {
         session: field(6)?.parse().ok()?,
         processor_time: time(14)? + time(15)?,
         started: time(22)?,
+        ignores_hangup: field(33)?.parse::<u64>().ok()? >> (Signal::HUP.as_raw() - 1) & 1 == 1,
         ..Process::parse(stat.split(' ').next()?, field(4)?)?
     })
 }

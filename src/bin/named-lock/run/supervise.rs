@@ -29,6 +29,10 @@ use crate::{exit_status, failure::Failure, output::spawn_print_stderr};
 /// because this process may have inherited a signal mask that blocks it.
 const POLL: Duration = Duration::from_millis(250);
 
+/// The interval begins at this value and grows with the command's age, because a command that ignores SIGHUP usually
+/// arranges that as it starts.
+const FIRST_POLL: Duration = Duration::from_millis(5);
+
 /// How long we wait for the launcher process to report a signal if there is no witness. A signal to the process group
 /// may end the command before that report reaches us.
 const SIGNAL_DELAY: Duration = Duration::from_millis(250);
@@ -61,6 +65,7 @@ pub async fn supervise(
         if let Some(status) = supervised.exit_status().await {
             return supervised.result(status);
         }
+        supervised.detect_ignored_hangup().await;
         let wakeup = supervised.next_wakeup();
         tokio::select! {
             biased;
@@ -80,6 +85,7 @@ pub async fn supervise(
 struct SupervisedCommand<'a> {
     options: &'a RunOptions,
     command: Pid,
+    started: Instant,
     /// The process group in which the command and the witness start, or `None` if the system does not reveal it.
     group: Option<i32>,
     /// The terminal that the run was started on, if any.
@@ -117,6 +123,7 @@ impl<'a> SupervisedCommand<'a> {
         Ok(Self {
             options,
             command,
+            started: Instant::now(),
             is_witnessed: group.and(witness.pid()).is_some(),
             witness,
             group,
@@ -251,12 +258,41 @@ impl<'a> SupervisedCommand<'a> {
         }
     }
 
+    /// Records that the command has begun to ignore SIGHUP.
+    ///
+    /// We can't just look when the signal arrives, because the command's handler may already have reacted by ignoring
+    /// further signals. For the same reason, the signals that the witness has received by now count as not ignored.
+    async fn detect_ignored_hangup(&mut self) {
+        if !self.stop_requests.ignores_hangup && self.ignores_hangup() == Some(true) {
+            self.catch_up().await;
+            self.stop_requests.ignores_hangup = true;
+        }
+    }
+
+    /// Records that the command no longer ignores SIGHUP. Call this before recording a signal.
+    fn detect_handled_hangup(&mut self) {
+        if self.stop_requests.ignores_hangup && self.ignores_hangup() == Some(false) {
+            self.stop_requests.ignores_hangup = false;
+        }
+    }
+
+    /// Returns whether the command ignores SIGHUP now, or `None` if the command has been reaped or can't be looked up.
+    fn ignores_hangup(&self) -> Option<bool> {
+        Some(process(self.running_pid()?)?.ignores_hangup)
+    }
+
+    /// Handles the signals that the witness has received, but has not reported yet.
+    async fn catch_up(&mut self) {
+        self.witness.catch_up().await.into_iter().for_each(|signal| self.on_group_signal(signal));
+    }
+
     /// Handles a signal that this process has received, and forwards it unless the command has received it too.
     async fn on_signal(&mut self, event: Event, route: Route) {
         if matches!(event, Event::Child) {
             return;
         }
-        self.witness.catch_up().await.into_iter().for_each(|signal| self.on_group_signal(signal));
+        self.catch_up().await;
+        self.detect_handled_hangup();
         // A hangup concerns the whole group, although the kernel signals only the leader of the terminal's session.
         // After a hangup, the terminal's descriptors no longer count as a terminal.
         if matches!(event, Event::Terminate(Signal::HUP)) && self.terminal.as_ref().is_some_and(|it| !it.is_terminal())
@@ -296,6 +332,7 @@ impl<'a> SupervisedCommand<'a> {
     /// Handles a signal that was sent to the process group in which the command started.
     fn on_group_signal(&mut self, signal: Signal) {
         let Some(group) = self.group else { return };
+        self.detect_handled_hangup();
         self.stop_requests.record_witnessed(signal);
         if !self.has_left_group() {
             self.deliveries.record(signal);
@@ -341,7 +378,8 @@ impl<'a> SupervisedCommand<'a> {
     }
 
     fn next_wakeup(&self) -> Instant {
-        [self.time_out_at, self.kill_at].into_iter().flatten().fold(Instant::now() + POLL, Instant::min)
+        let poll = Instant::now() + (self.started.elapsed() / 2).clamp(FIRST_POLL, POLL);
+        [self.time_out_at, self.kill_at].into_iter().flatten().fold(poll, Instant::min)
     }
 
     fn on_timers(&mut self) {
