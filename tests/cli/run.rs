@@ -92,7 +92,7 @@ fn a_wrong_command_line_is_refused_before_the_server_is_queried() {
     let negative = finish(tool(&["run", "--name", "n", "-w", "-1", "true"]));
     assert!(negative.status == 64 && negative.stderr.contains("to wait for ever, leave it out"), "{negative:?}");
     let long = finish(tool(&["run", "--name", &"x".repeat(65), "true"]));
-    assert!(long.status == 64 && long.stderr.contains("it has 65 characters, more than 64"), "{long:?}");
+    assert!(long.status == 64 && long.stderr.contains("65 characters, more than 64: shorten it"), "{long:?}");
     assert_eq!(refused("n", &["--timeout", "1s", "--no-wait", "true"]), 64);
     assert_eq!(refused("n", &["--conflict-exit-code", "256", "true"]), 64);
     for wrong in ["--idle-limit=0.5", "--max-time=0", "--grace=-1"] {

@@ -8,7 +8,11 @@ use url::Url;
 /// Parses a lock name. Rewords the library's errors, because their advice is meant for Rust programmers.
 pub fn lock_name(text: &str) -> Result<LockName, String> {
     LockName::new(text).map_err(|error| match error {
-        InvalidName::TooLong { chars, .. } => format!("it has {chars} characters, more than {}", LockName::MAX_CHARS),
+        InvalidName::TooLong { chars, .. } => format!(
+            "it has {chars} characters, more than {}: shorten it; if it contains a hash such as a SHA-256, keep only \
+             the first 32 digits of that hash",
+            LockName::MAX_CHARS
+        ),
         InvalidName::Character { .. } => "a name must not contain characters above U+FFFF".to_owned(),
         error => error.to_string(),
     })
