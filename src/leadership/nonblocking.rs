@@ -146,14 +146,6 @@ impl<C: AnyOwnedConnection> LeaderElection<C> {
         self
     }
 
-    /// Refuses to lead on a read-only server. This is the default, and undoes
-    /// [`allow_read_only`](Self::allow_read_only).
-    #[must_use]
-    pub fn require_writable(mut self) -> Self {
-        self.election.allows_read_only = false;
-        self
-    }
-
     /// Returns the name of the lock.
     #[must_use]
     pub fn name(&self) -> &LockName {

@@ -283,8 +283,6 @@ fn a_candidate_that_allows_a_read_only_server_leads_there() {
     let leader = election.campaign(AMPLE_TIME).unwrap();
     assert!(!leader.stepped_down(SECOND));
     leader.resign().unwrap();
-    let refused = election.require_writable().campaign(SECOND).map(drop).unwrap_err();
-    assert!(refused.to_string().contains("read-only"), "{refused}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
