@@ -36,7 +36,7 @@ fn be_a_candidate(process: i32) -> Result<(), Box<dyn Error>> {
     thread::spawn(move || resign_when_told(&leaders));
     loop {
         let led = election.lead(Duration::MAX, |leadership| {
-            tell.send(leadership.step_down())?;
+            tell.send(leadership.step_down_handle())?;
             lead(process, leadership)
         })?;
         led.value?;

@@ -358,7 +358,7 @@ impl<C: AnyConnection> Leadership<C> {
 
     /// Returns a handle with which any thread can ask this leader to step down.
     #[must_use]
-    pub fn step_down(&self) -> StepDown {
+    pub fn step_down_handle(&self) -> StepDown {
         StepDown(self.requests.clone())
     }
 

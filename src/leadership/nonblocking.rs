@@ -323,7 +323,7 @@ impl<C: AnyOwnedConnection> Leadership<C> {
 
     /// Returns a handle with which any thread or task can ask this leader to step down.
     #[must_use]
-    pub fn step_down(&self) -> StepDown {
+    pub fn step_down_handle(&self) -> StepDown {
         StepDown(self.requests.clone())
     }
 

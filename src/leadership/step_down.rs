@@ -12,8 +12,8 @@ use crate::{name::LockName, section::log_line::TARGET, value_types::ConnectionId
 /// A handle for asking a leader to step down. You can use it anywhere in the leader's process, for example on a thread
 /// that handles signals.
 ///
-/// Returned by [`Leadership::step_down`](super::Leadership::step_down). All clones refer to the same leadership. A
-/// request has no effect once that leadership has ended.
+/// Returned by [`Leadership::step_down_handle`](super::Leadership::step_down_handle). All clones refer to the same
+/// leadership. A request has no effect once that leadership has ended.
 #[derive(Debug, Clone)]
 pub struct StepDown(pub(crate) Arc<Requests>);
 

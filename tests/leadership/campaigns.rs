@@ -84,7 +84,7 @@ fn a_leader_that_is_dropped_hands_over_even_during_a_panic() {
 fn a_leader_steps_down_when_asked_and_holds_its_lock_until_it_resigns() {
     let name = unique_name("asked");
     let leader = elected(&name);
-    let step_down = leader.step_down();
+    let step_down = leader.step_down_handle();
     thread::scope(|scope| {
         let waits = scope.spawn(|| leader.stepped_down(AMPLE_TIME));
         assert!(!leader.stepped_down(Duration::from_millis(20)));

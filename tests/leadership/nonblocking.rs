@@ -105,7 +105,7 @@ async fn a_leader_steps_down_when_asked_and_holds_its_lock_until_it_resigns() {
     let name = unique_name("asked");
     let election = candidate(&name);
     let led = election.lead(AMPLE_TIME, async |leadership| {
-        let step_down = leadership.step_down();
+        let step_down = leadership.step_down_handle();
         tokio::spawn(async move { step_down.request() });
         timeout(AMPLE_TIME, leadership.stepped_down()).await.expect("it steps down when asked");
         timeout(AMPLE_TIME, leadership.stepped_down()).await.expect("an earlier request counts, too");

@@ -150,7 +150,7 @@ macro_rules! owning_methods {
             let election = LeaderElection::new(&name, connect).unwrap();
             let leadership = election.campaign(AMPLE_TIME).await.unwrap();
             assert_eq!(election.leader().await.unwrap().unwrap().connection_id, leadership.connection_id());
-            leadership.step_down().request();
+            leadership.step_down_handle().request();
             leadership.stepped_down().await;
             leadership.resign().await.unwrap();
             assert!(election.lead(AMPLE_TIME, async |leadership| leadership.is_leader()).await.unwrap().value);
