@@ -131,6 +131,8 @@
 )]
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
+// A new field or variant must not break applications. A type that is complete by nature gives its reason in `expect`.
+#![warn(clippy::exhaustive_enums, clippy::exhaustive_structs)]
 
 #[cfg(all(feature = "cli", not(unix)))]
 compile_error!(

@@ -34,6 +34,7 @@ const ROOM_FOR_VERSION: usize = 19;
 
 /// Whether a migration was being run or reverted when it failed. It is displayed as `run` or `revert`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[cfg_attr(feature = "migrations", expect(clippy::exhaustive_enums, reason = "a migration has two directions"))]
 pub enum Step {
     /// The migration was being run (its `up.sql`).
     Run,

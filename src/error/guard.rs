@@ -66,19 +66,21 @@ impl<C> Error for GuardError<C> {
     }
 }
 
-/// The error returned when a guard can't be kept alive. It contains the guard, so that the caller gets the guard back.
+/// The error returned when a guard can't be kept alive. It contains the guard, which
+/// [`into_guard`](Self::into_guard) returns.
 ///
 /// Dropping this error drops the guard, which releases the lock.
 ///
 /// The error is `Send` and `Sync` if the guard is `Send`, so `?` converts it into an `anyhow::Error`.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum KeepAliveError<G> {
     /// The interval is zero, or so long that the server would kill the session for being idle.
     #[error("invalid interval {interval:?}: must be greater than zero{}", upper_bound(*.longest))]
     #[non_exhaustive]
     InvalidInterval {
-        /// The unchanged guard, which [`into_guard`](Self::into_guard) returns. The mutex makes the error `Sync`.
-        guard: Box<Mutex<G>>,
+        #[doc(hidden)]
+        guard: ReturnedGuard<G>,
         /// The interval that was refused.
         interval: Duration,
         /// The session's `wait_timeout`. A valid interval is shorter than this limit. `None` if the server was not
@@ -91,11 +93,22 @@ pub enum KeepAliveError<G> {
     #[error("`wait_timeout` of the session can't be read: {source}")]
     #[non_exhaustive]
     Database {
-        /// The guard, which [`into_guard`](Self::into_guard) returns.
-        guard: Box<Mutex<G>>,
+        #[doc(hidden)]
+        guard: ReturnedGuard<G>,
         /// Diesel's error.
         r#source: diesel::result::Error,
     },
+}
+
+/// The guard inside a [`KeepAliveError`]. The fields of a variant are always public, so this type, which the crate does
+/// not export, hides how the guard is stored. The mutex is never locked, and only makes the error `Sync`.
+#[derive(Debug)]
+pub struct ReturnedGuard<G>(Box<Mutex<G>>);
+
+impl<G> ReturnedGuard<G> {
+    pub(crate) fn new(guard: G) -> Self {
+        Self(Box::new(Mutex::new(guard)))
+    }
 }
 
 /// Formats the part of the `InvalidInterval` message that states the upper limit, if the limit is known.
@@ -108,6 +121,6 @@ impl<G> KeepAliveError<G> {
     #[must_use]
     pub fn into_guard(self) -> G {
         let (Self::InvalidInterval { guard, .. } | Self::Database { guard, .. }) = self;
-        guard.into_inner().unwrap_or_else(PoisonError::into_inner)
+        guard.0.into_inner().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -13,23 +13,20 @@ use crate::{
 /// The `Display` text of an outcome is meant for logs. It says whether the closure has run, and if not, why.
 ///
 /// ```
-/// use std::time::{Duration, SystemTime};
-///
 /// use diesel_named_lock::job::JobOutcome;
 ///
-/// let next = SystemTime::UNIX_EPOCH + Duration::from_secs(1_800_000_000);
-/// let outcome = JobOutcome::<()>::NotDue { next: Some(next) };
-/// assert_eq!(outcome.to_string(), "not run: not due before 2027-01-15T08:00:00Z, by the server's clock");
-///
-/// match outcome {
-///     JobOutcome::Ran(()) => println!("done"),
-///     JobOutcome::Busy(_) => println!("its lock is held"),
-///     JobOutcome::NotDue { next: Some(_) } => println!("not due yet"),
-///     JobOutcome::NotDue { next: None } => println!("never due again"),
+/// fn report(outcome: JobOutcome<usize>) {
+///     match outcome {
+///         JobOutcome::Ran(rows) => println!("{rows} rows"),
+///         JobOutcome::Busy(_) => println!("its lock is held"),
+///         JobOutcome::NotDue { next: Some(_), .. } => println!("not due yet"),
+///         JobOutcome::NotDue { next: None, .. } => println!("never due again"),
+///     }
 /// }
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[must_use = "the closure may not have run"]
+#[expect(clippy::exhaustive_enums, reason = "the work has run here, is running elsewhere, or is not due")]
 pub enum JobOutcome<T> {
     /// The closure ran in this call, had exclusive access until it finished, and returned this value.
     Ran(T),
@@ -47,6 +44,7 @@ pub enum JobOutcome<T> {
     /// **`NotDue` does not mean that the job has succeeded.** The job may be waiting for a retry. A job that has used
     /// up its attempts also returns `NotDue`, unless you set
     /// [`fail_if_given_up`](crate::job::SingletonJob::fail_if_given_up).
+    #[non_exhaustive]
     NotDue {
         /// When the job is due next, according to the server's clock. `None` if the job has succeeded for this key, or
         /// if no further attempt is allowed for this key.
@@ -203,4 +201,17 @@ pub struct LedgerEntry {
     pub key: Option<String>,
     /// The last run of the job or key.
     pub status: JobStatus,
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::{Duration, UNIX_EPOCH};
+
+    use super::JobOutcome;
+
+    #[test]
+    fn the_text_of_not_due_says_when_the_job_is_due() {
+        let outcome = JobOutcome::<()>::NotDue { next: Some(UNIX_EPOCH + Duration::from_secs(1_800_000_000)) };
+        assert_eq!(outcome.to_string(), "not run: not due before 2027-01-15T08:00:00Z, by the server's clock");
+    }
 }

@@ -18,7 +18,7 @@ use scopeguard::ScopeGuard;
 
 use crate::{
     driver::{Driver, retry::query_with_retry, state_query::with_state},
-    error::guard::KeepAliveError,
+    error::guard::{KeepAliveError, ReturnedGuard},
     name::names::Names,
     section::{
         log_line::TARGET,
@@ -283,7 +283,7 @@ pub(crate) async fn watch_guard<D: Driver<C>, C, G: DerefMut<Target = C>>(
         Ok(Some(longest)) if interval < longest => {
             Ok((guard, Watch::new(start, longest, format!("{names} on connection {connection_id}")).into()))
         }
-        Ok(longest) => Err(KeepAliveError::InvalidInterval { guard: Box::new(guard.into()), interval, longest }),
-        Err(source) => Err(KeepAliveError::Database { guard: Box::new(guard.into()), source }),
+        Ok(longest) => Err(KeepAliveError::InvalidInterval { guard: ReturnedGuard::new(guard), interval, longest }),
+        Err(source) => Err(KeepAliveError::Database { guard: ReturnedGuard::new(guard), source }),
     }
 }

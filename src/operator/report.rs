@@ -49,6 +49,7 @@ pub struct Finding {
 
 /// The severity of a [`Finding`]. A more severe value compares as greater.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[expect(clippy::exhaustive_enums, reason = "sections work, fail needlessly, or may not be exclusive")]
 pub enum Severity {
     /// The finding is only informational.
     Info,

@@ -76,6 +76,7 @@ impl<H: HandleLockEvent> HandleLockEvent for Arc<H> {
 
 /// The default event handler, which does nothing.
 #[derive(Debug, Clone, Copy)]
+#[expect(clippy::exhaustive_structs, reason = "a handler that does nothing needs no state")]
 pub struct NopLockEventHandler;
 
 impl HandleLockEvent for NopLockEventHandler {}

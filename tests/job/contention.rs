@@ -81,7 +81,7 @@ fn work_that_waits_for_its_retry_is_not_due_whoever_holds_the_lock() {
     let (database, job) = (database_with_ledger(), job("waits").once_for(1).retry_abandoned_after(HOUR));
     abandon(&job, &database);
     let _holder = hold_elsewhere(job.name().as_str());
-    assert_matches!(run(&job, &mut database.connect()), Ok(JobOutcome::NotDue { next: Some(_) }));
+    assert_matches!(run(&job, &mut database.connect()), Ok(JobOutcome::NotDue { next: Some(_), .. }));
 }
 
 #[test]

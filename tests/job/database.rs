@@ -95,11 +95,27 @@ pub fn abandon(job: &SingletonJob, database: &Database) {
 
 pub const RAN: JobOutcome<()> = JobOutcome::Ran(());
 
-pub fn not_before(next: SystemTime) -> JobOutcome<()> {
-    JobOutcome::NotDue { next: Some(next) }
+/// An outcome to compare a [`JobOutcome`] with, because only the library can construct `JobOutcome::NotDue`.
+#[derive(Debug, Clone, Copy)]
+pub enum Expected {
+    Ran,
+    NotDue { next: Option<SystemTime> },
 }
 
-pub const NEVER_AGAIN: JobOutcome<()> = JobOutcome::NotDue { next: None };
+impl PartialEq<Expected> for JobOutcome<()> {
+    fn eq(&self, expected: &Expected) -> bool {
+        match expected {
+            Expected::Ran => *self == RAN,
+            Expected::NotDue { next: expected } => matches!(self, Self::NotDue { next, .. } if next == expected),
+        }
+    }
+}
+
+pub fn not_before(next: SystemTime) -> Expected {
+    Expected::NotDue { next: Some(next) }
+}
+
+pub const NEVER_AGAIN: Expected = Expected::NotDue { next: None };
 
 /// The timeout can't be much shorter, because a busy machine may delay a ping by several seconds.
 pub const SHORT_WAIT_TIMEOUT: &str = "SET wait_timeout = 10";

@@ -211,7 +211,7 @@ fn an_update_of_the_ledger_that_is_interrupted_without_an_error_is_repeated() {
     let database = database_with_ledger();
     let ((proxy, mut conn), job) = (connect_through_proxy(&database), job("silent").once_for(1));
     proxy.interrupt_silently(2, "UPDATE named_lock_ledger");
-    assert_eq!([(); 2].map(|()| run(&job, &mut conn).unwrap()), [RAN, NEVER_AGAIN]);
+    assert_eq!([(); 2].map(|()| run(&job, &mut conn).unwrap()), [Expected::Ran, NEVER_AGAIN]);
     proxy.interrupt_silently(2, "UPDATE named_lock_ledger");
     job.make_due(&mut conn).unwrap();
     assert_eq!(run(&job, &mut conn).unwrap(), RAN);
@@ -265,6 +265,6 @@ fn a_run_that_another_host_finished_just_before_the_lock_is_not_repeated_althoug
             }
         }));
         let outcome = job.run(&mut conn, |_| -> Result<(), JobError> { panic!("it runs twice") });
-        assert_eq!(outcome.ok(), (commits_under_lock == 0).then_some(NEVER_AGAIN));
+        assert_eq!(outcome.ok().map(|outcome| outcome == NEVER_AGAIN), (commits_under_lock == 0).then_some(true));
     }
 }

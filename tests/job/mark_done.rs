@@ -97,7 +97,11 @@ fn after_an_unrecorded_run_its_own_period_or_interval_is_done_and_a_later_one_st
                     if has_options { job.clone() } else { by_name(&job) }.mark_done(conn).unwrap();
                 }
                 assert_eq!(job.alarms(conn, DAY).unwrap(), []);
-                assert_eq!(run(&job, conn).unwrap(), if is_over { RAN } else { not_before(time(next)) }, "{job:?}");
+                assert_eq!(
+                    run(&job, conn).unwrap(),
+                    if is_over { Expected::Ran } else { not_before(time(next)) },
+                    "{job:?}"
+                );
             }
         }
     }

@@ -29,8 +29,8 @@ use testkit::{
 };
 
 use crate::database::{
-    DAY, Database, HOUR, MINUTE, NEVER_AGAIN, RAN, SHORT_WAIT_TIMEOUT, clock_at, database, database_with_ledger,
-    not_before, outlast_wait_timeout, time,
+    DAY, Database, Expected, HOUR, MINUTE, NEVER_AGAIN, RAN, SHORT_WAIT_TIMEOUT, clock_at, database,
+    database_with_ledger, not_before, outlast_wait_timeout, time,
 };
 
 fn hourly(what: &str) -> SingletonJob {
@@ -71,7 +71,7 @@ async fn a_job_that_a_task_has_run_is_not_due_for_blocking_or_async_callers() {
     assert_eq!((inside.state, inside.runs, inside.connection_id.get()), (JobState::Running, 1, own));
     let blocking = job::SingletonJob::from(job.clone()).run(&mut database.connect(), |_| Ok::<_, JobError>(()));
     for second in [blocking.unwrap(), run(&job, &mut conn).await.unwrap()] {
-        assert_matches!(second, JobOutcome::NotDue { next: Some(_) });
+        assert_matches!(second, JobOutcome::NotDue { next: Some(_), .. });
     }
     assert_matches!(last_run(&database, &job).state, JobState::Succeeded { .. });
     assert_eq!(run(&job.clone().once_for("a"), &mut conn).await.unwrap(), run(&job, &mut conn).await.unwrap());
@@ -96,7 +96,7 @@ async fn a_key_is_retried_after_a_failure_but_not_after_a_success() {
     assert_eq!(failed, Err(Error::NotFound));
     assert_eq!(recorded_error(&database, &job), Error::NotFound.to_string());
     assert_eq!(run(&job, &mut conn).await.unwrap(), RAN);
-    assert_eq!(run(&job, &mut conn).await.unwrap(), JobOutcome::NotDue { next: None });
+    assert_eq!(run(&job, &mut conn).await.unwrap(), NEVER_AGAIN);
 }
 
 #[derive(Debug, PartialEq)]
@@ -227,7 +227,7 @@ async fn a_run_is_recorded_although_ledger_statements_are_interrupted_repeatedly
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_job_for_a_key_runs_once_in_sessions_without_autocommit() {
     let (database, job) = (database_with_ledger(), hourly("uncommitted").once_for(7));
-    for expected in [RAN, NEVER_AGAIN, NEVER_AGAIN] {
+    for expected in [Expected::Ran, NEVER_AGAIN, NEVER_AGAIN] {
         let mut conn = connect_to(&database.tcp_url()).await;
         conn.batch_execute("SET autocommit = 0").await.unwrap();
         assert_eq!(run(&job, &mut conn).await.unwrap(), expected);
@@ -275,7 +275,7 @@ async fn a_run_that_is_dropped_during_its_closure_is_abandoned_and_frees_its_loc
     assert_matches!(refused, Err(JobError::Lock(NamedLockError::Broken { .. })));
     let mut other = connect_to(&database.tcp_url()).await;
     let later = run(&job.clone().retry_abandoned_after(HOUR), &mut other).await.unwrap();
-    assert_matches!(later, JobOutcome::NotDue { next: Some(_) });
+    assert_matches!(later, JobOutcome::NotDue { next: Some(_), .. });
     assert_eq!(run(&job, &mut other).await.unwrap(), RAN);
 }
 
@@ -360,7 +360,9 @@ async fn a_run_takes_fifteen_round_trips_and_one_that_is_not_due_four() {
     let database = database_with_ledger();
     let mut conn = connect_to(&database.tcp_url()).await;
     let job = SingletonJob::new(unique_name("cost")).expect("a valid name");
-    for (key, outcome, round_trips_of_run) in [(1, RAN, None), (2, RAN, Some(15)), (2, NEVER_AGAIN, Some(4))] {
+    for (key, outcome, round_trips_of_run) in
+        [(1, Expected::Ran, None), (2, Expected::Ran, Some(15)), (2, NEVER_AGAIN, Some(4))]
+    {
         let (first, second) = (round_trips(&mut conn).await, round_trips(&mut conn).await);
         assert_eq!(run(&job.clone().once_for(key), &mut conn).await.unwrap(), outcome);
         let measured = round_trips(&mut conn).await - second - (second - first);

@@ -19,7 +19,7 @@ fn finished_hourly_job(database: &Database) -> SingletonJob {
 }
 
 fn is_not_due(outcome: &JobOutcome<()>) -> bool {
-    matches!(outcome, JobOutcome::NotDue { next: Some(_) })
+    matches!(outcome, JobOutcome::NotDue { next: Some(_), .. })
 }
 
 #[test]

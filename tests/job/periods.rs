@@ -186,7 +186,7 @@ fn after_a_change_of_the_period_length_a_run_counts_for_the_period_in_which_it_s
 fn the_guides_recipe_delays_a_new_job_until_its_next_period() {
     let database = database_with_ledger();
     let (mut conn, job) = (database.connect(), nightly());
-    for (hour, outcome) in [(14, not_before(time(26 * HOUR))), (26, RAN)] {
+    for (hour, outcome) in [(14, not_before(time(26 * HOUR))), (26, Expected::Ran)] {
         set_clock(&mut conn, hour * HOUR);
         if job.status(&mut conn).unwrap().is_none() {
             assert_runs(&job, &mut conn);

@@ -1,7 +1,7 @@
 //! Follows the advice for a key without retries, a dropped ledger and a missing grant.
 
 use diesel::connection::SimpleConnection;
-use diesel_named_lock::job::{JobOutcome, read_ledger};
+use diesel_named_lock::job::read_ledger;
 
 use crate::database::*;
 
@@ -10,7 +10,7 @@ fn a_key_that_failed_with_no_retry_after_failure_runs_again_without_that_option(
     let (database, plain) = (database_with_ledger(), job("failed").once_for(1));
     let (mut conn, job) = (database.connect(), plain.clone().no_retry_after_failure());
     job.run(&mut conn, |_| Err::<(), _>(diesel::result::Error::NotFound)).unwrap_err();
-    assert_eq!(run(&job, &mut conn).unwrap(), JobOutcome::NotDue { next: None });
+    assert_eq!(run(&job, &mut conn).unwrap(), NEVER_AGAIN);
     assert_runs(&plain, &mut conn);
     assert!(!database.status(&job).given_up);
 }

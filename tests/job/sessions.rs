@@ -63,7 +63,7 @@ fn session_settings_do_not_change_how_a_job_runs_or_is_recorded() {
         for conn in [&mut configured, &mut usual] {
             assert_eq!(run(&job, conn).unwrap(), NEVER_AGAIN, "{setting}");
             let other_key = run(&job.clone().once_for("b"), conn).unwrap();
-            assert_matches!(other_key, JobOutcome::NotDue { next: Some(_) }, "{setting}");
+            assert_matches!(other_key, JobOutcome::NotDue { next: Some(_), .. }, "{setting}");
         }
     }
 }

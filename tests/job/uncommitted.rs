@@ -42,7 +42,7 @@ fn committed_rows(database: &Database) -> Option<i64> {
 fn a_job_for_a_key_runs_once_in_sessions_without_autocommit() {
     let (database, job) = (database_with_ledger(), job("off").once_for(7));
     let outcomes = [(); 3].map(|()| run(&job, &mut connect_without_autocommit(&database)).unwrap());
-    assert_eq!(outcomes, [RAN, NEVER_AGAIN, NEVER_AGAIN]);
+    assert_eq!(outcomes, [Expected::Ran, NEVER_AGAIN, NEVER_AGAIN]);
     assert_eq!(database.status(&job).runs, 1);
 }
 

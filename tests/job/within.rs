@@ -33,12 +33,12 @@ fn within(job: &SingletonJob, shop: &mut Shop, work: impl FnOnce(&mut Shop)) -> 
 #[test]
 fn the_closure_gets_the_value_whose_connection_holds_the_lock() {
     let database = database_with_ledger();
-    for (job, again) in [(job("plain"), RAN), (job("key").once_for(1).lock_per_key(), NEVER_AGAIN)] {
+    for (job, again) in [(job("plain"), Expected::Ran), (job("key").once_for(1).lock_per_key(), NEVER_AGAIN)] {
         let outcome = within(&job, &mut shop(&database), |own| {
             assert_eq!(holder(job.lock_name().as_str()), Some(id(&mut own.conn)));
             assert_matches!(within(&job, &mut shop(&database), |_| {}), Ok(JobOutcome::Busy(Some(_))));
         });
-        assert_eq!([outcome.unwrap(), within(&job, &mut shop(&database), |_| {}).unwrap()], [RAN, again]);
+        assert_eq!([outcome.unwrap(), within(&job, &mut shop(&database), |_| {}).unwrap()], [Expected::Ran, again]);
     }
 }
 

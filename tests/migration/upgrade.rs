@@ -109,8 +109,8 @@ fn due_text(job: &SingletonJob, conn: &mut DbConnection) -> String {
     conn.batch_execute("SET timestamp = 1900137600").unwrap();
     match job.run_with(conn, |_, run| Ok::<_, JobError>(run.attempt)).unwrap() {
         JobOutcome::Ran(attempt) => format!("now, as attempt {attempt}"),
-        JobOutcome::NotDue { next: Some(next) } => humantime::format_rfc3339_micros(next).to_string(),
-        JobOutcome::NotDue { next: None } => "never".to_owned(),
+        JobOutcome::NotDue { next: Some(next), .. } => humantime::format_rfc3339_micros(next).to_string(),
+        JobOutcome::NotDue { next: None, .. } => "never".to_owned(),
         busy => panic!("{busy:?}"),
     }
 }

@@ -17,12 +17,16 @@ use crate::{
 /// A reason why a job needs attention, as [`SingletonJob::alarms`] returns it.
 ///
 /// The `Display` text is a clause without the job's name, such as `key "acme" was given up`.
+///
+/// Every variant may gain fields, so end each pattern with `..`, as in `Alarm::NeverRan { .. }`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Alarm {
     /// The ledger has no run of the job. Either nothing calls the job, or the name or the database is wrong.
+    #[non_exhaustive]
     NeverRan,
     /// The job has not succeeded within the limit.
+    #[non_exhaustive]
     NoRecentSuccess,
     /// The job's last run is [given up](JobStatus::given_up), because it was the last allowed attempt.
     #[non_exhaustive]

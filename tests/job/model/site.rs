@@ -110,7 +110,7 @@ impl Site {
         };
         let Some(ran) = ran else {
             return match outcome {
-                Ok(JobOutcome::NotDue { next }) => Call::NotDue { next: next.map(since_midnight) },
+                Ok(JobOutcome::NotDue { next, .. }) => Call::NotDue { next: next.map(since_midnight) },
                 Err(JobError::GivenUp { period, committed_early, .. }) => {
                     Call::GivenUp { period: start_of(period), is_partly_committed: committed_early }
                 }
@@ -162,8 +162,8 @@ pub fn status(conn: &mut DbConnection, job: &SingletonJob) -> Option<(Status, u6
 
 pub fn alarms(conn: &mut DbConnection, job: &SingletonJob) -> Vec<Alarm> {
     let translate = |alarm| match alarm {
-        job::Alarm::NeverRan => Alarm::NeverRan,
-        job::Alarm::NoRecentSuccess => Alarm::NoRecentSuccess,
+        job::Alarm::NeverRan { .. } => Alarm::NeverRan,
+        job::Alarm::NoRecentSuccess { .. } => Alarm::NoRecentSuccess,
         job::Alarm::GivenUp { period, .. } => Alarm::GivenUp { period: start_of(period), is_partly_committed: false },
         job::Alarm::CommittedEarly { period, .. } => {
             Alarm::GivenUp { period: start_of(period), is_partly_committed: true }

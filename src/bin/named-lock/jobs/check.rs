@@ -49,7 +49,8 @@ const QUOTED_ALARMS: usize = 3;
 
 /// Describes the alarms that the time of the job's last success does not explain.
 fn summarize(alarms: &[Alarm]) -> String {
-    let mut alarms = alarms.iter().filter(|alarm| !matches!(alarm, Alarm::NeverRan | Alarm::NoRecentSuccess));
+    let mut alarms =
+        alarms.iter().filter(|alarm| !matches!(alarm, Alarm::NeverRan { .. } | Alarm::NoRecentSuccess { .. }));
     let quoted: String = alarms.by_ref().take(QUOTED_ALARMS).map(|alarm| format!("; {}", describe(alarm))).collect();
     match alarms.count() {
         0 => quoted,
