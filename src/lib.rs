@@ -179,7 +179,10 @@ mod value_types;
 #[cfg(feature = "blocking")]
 pub use self::{
     driver::connection::{AnyConnection, NamedLockConnection},
-    lock::blocking::{ext::NamedLockExt, guard::NamedLockGuard, keep_alive::WatchedGuard},
+    lock::{
+        blocking::{ext::NamedLockExt, guard::NamedLockGuard, keep_alive::WatchedGuard},
+        watch::Watch,
+    },
 };
 pub use self::{
     driver::hook::LockInstrumentation,
@@ -187,7 +190,7 @@ pub use self::{
         NamedLockError,
         guard::{GuardError, KeepAliveError},
     },
-    lock::{NamedLock, watch::Watch},
+    lock::NamedLock,
     name::{InvalidName, LockName},
     section::Section,
     statement::backend::NamedLockBackend,

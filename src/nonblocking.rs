@@ -35,6 +35,7 @@ pub use crate::{
         ext::NamedLockExt,
         guard::NamedLockGuard,
         keep_alive::WatchedGuard,
+        watch::Watch,
         work::AsyncWork,
     },
 };

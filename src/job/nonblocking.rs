@@ -12,15 +12,13 @@ use crate::{
     driver::{access::Within, connection::nonblocking::AnyConnection, nonblocking::Nonblocking},
     error::NamedLockError,
     job,
-    lock::{
-        nonblocking::{
-            cancel::{AsyncAccess, disarm_poison, poison_on_drop},
-            keep_alive::keep_alive_while,
-            section::{self, ActiveSection},
-            transaction::transaction,
-            work::{AsyncWork, catch_panic},
-        },
+    lock::nonblocking::{
+        cancel::{AsyncAccess, disarm_poison, poison_on_drop},
+        keep_alive::keep_alive_while,
+        section::{self, ActiveSection},
+        transaction::transaction,
         watch::Watch,
+        work::{AsyncWork, catch_panic},
     },
     name::{LockName, names::Names},
     section::{acquire::Request, outcome::Section},
@@ -330,7 +328,7 @@ impl SingletonJob {
     /// [`SingletonJob::run_kept_alive`](crate::job::SingletonJob::run_kept_alive) for details.
     ///
     /// The task that runs `work` also sends the pings, so `work` must not block its thread. Move long computations to
-    /// `spawn_blocking`, and call [`Watch::is_lost`] between steps.
+    /// `spawn_blocking`, and call [`Watch::is_lost`] between steps. To stop async work, select on [`Watch::lost`].
     ///
     /// # Errors
     ///
@@ -353,6 +351,7 @@ impl SingletonJob {
         let job = self.0.kept_alive();
         Self(job.clone()).run_with(conn, async move |conn, run| {
             let (watch, interval) = job.create_watch::<Nonblocking, C>(conn).await?;
+            let watch = Watch::new(watch);
             keep_alive_while(conn, interval, &watch, work(&watch, run)).await
         })
     }

@@ -5,7 +5,7 @@ use std::{
     ops::DerefMut,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::{
-        Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError,
+        Condvar, Mutex, MutexGuard, OnceLock, PoisonError,
         atomic::{AtomicU64, Ordering},
         mpsc::{Receiver, RecvTimeoutError},
     },
@@ -108,9 +108,6 @@ impl Watch {
     }
 
     /// Waits until the lock is lost or `timeout` expires, and returns the result of [`is_lost`](Self::is_lost).
-    ///
-    /// This method blocks the thread. Don't call it in an async closure, because the closure's task also sends the
-    /// pings.
     pub fn lost(&self, timeout: Duration) -> bool {
         let start = Instant::now();
         let mut on_loss = self.lock();
@@ -276,12 +273,12 @@ pub(crate) async fn watch_guard<D: Driver<C>, C, G: DerefMut<Target = C>>(
     interval: Duration,
     names: &Names,
     connection_id: ConnectionId,
-) -> Result<(G, Arc<Watch>), KeepAliveError<G>> {
+) -> Result<(G, Watch), KeepAliveError<G>> {
     let start = Instant::now();
     let longest = if interval.is_zero() { Ok(None) } else { longest_idle_time::<D, C>(&mut guard).await.map(Some) };
     match longest {
         Ok(Some(longest)) if interval < longest => {
-            Ok((guard, Watch::new(start, longest, format!("{names} on connection {connection_id}")).into()))
+            Ok((guard, Watch::new(start, longest, format!("{names} on connection {connection_id}"))))
         }
         Ok(longest) => Err(KeepAliveError::InvalidInterval { guard: ReturnedGuard::new(guard), interval, longest }),
         Err(source) => Err(KeepAliveError::Database { guard: ReturnedGuard::new(guard), source }),

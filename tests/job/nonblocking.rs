@@ -20,7 +20,9 @@ use diesel_named_lock::{
 };
 use testkit::{
     backend::{AsyncDbConnection, Db},
-    common::{NEVER, assert_free, assert_free_soon, hold_elsewhere, is_alive, kill, unique_name, wait_until},
+    common::{
+        AMPLE_TIME, NEVER, assert_free, assert_free_soon, hold_elsewhere, is_alive, kill, unique_name, wait_until,
+    },
     interrupting::InterruptingProxy,
     nonblocking::{
         begin, drop_when, id, number,
@@ -444,7 +446,7 @@ async fn a_run_that_is_kept_alive_outlasts_wait_timeout_and_detects_a_killed_ses
             tokio::task::spawn_blocking(outlast_wait_timeout).await.unwrap();
             assert!(is_alive(session) && !watch.is_lost());
             kill(session);
-            drop_when(std::future::pending::<()>(), "the loss", || watch.is_lost()).await;
+            tokio::time::timeout(AMPLE_TIME, watch.lost()).await.expect("the loss is noticed");
             Ok(())
         })
         .await

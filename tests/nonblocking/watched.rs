@@ -2,6 +2,8 @@
 
 use std::{
     assert_matches,
+    future::pending,
+    pin::pin,
     time::{Duration, Instant},
 };
 
@@ -14,7 +16,7 @@ use testkit::{
     backend::AsyncDbConnection,
     common::{AMPLE_TIME, NEVER, assert_free, assert_free_soon, holder, kill, server, unique_name, wait_until},
     hooks::SlowPings,
-    nonblocking::{LONG, bb8_of, connect, until},
+    nonblocking::{LONG, bb8_of, connect, id, until},
     proxy::Proxy,
 };
 use tokio::time::timeout;
@@ -135,11 +137,44 @@ async fn keep_alive_while_reports_a_partition_once_the_server_may_have_ended_the
     conn.batch_execute(&format!("DO GET_LOCK('{name}', 0); SET SESSION wait_timeout = 3")).await.unwrap();
     let start = Instant::now();
     conn.keep_alive_while(PING_INTERVAL, async |watch| {
+        // Begin to wait before the first ping has told the watch the session's limit.
+        let mut lost = pin!(watch.lost());
+        assert!(timeout(Duration::ZERO, &mut lost).await.is_err());
         until("a response", || watch.silent_for() + 2 * PING_INTERVAL < start.elapsed() || watch.is_lost()).await;
         network.partition();
         until("the lock to be free", || holder(&name).is_none()).await;
         assert!(watch.is_lost());
+        timeout(Duration::from_secs(1), lost).await.expect("`lost` completes before the ping fails");
         network.close();
     })
     .await;
+}
+
+/// The runtime has one thread, so a `lost` that blocked would also stop the pings that notice the loss.
+#[tokio::test]
+async fn the_pings_continue_while_a_closure_awaits_the_loss_and_the_loss_ends_its_work() {
+    let (lock, mut conn) = (NamedLock::new(unique_name("select")).unwrap(), connect().await);
+    let session = id(&mut conn).await;
+    let section = lock.section(&mut conn, async |conn| {
+        conn.keep_alive_while(PING_INTERVAL, async |watch| {
+            let (start, mut was_killed) = (Instant::now(), false);
+            let work = async {
+                until("a later ping", || watch.silent_for() + 2 * PING_INTERVAL < start.elapsed()).await;
+                kill(session);
+                was_killed = true;
+                pending::<!>().await
+            };
+            tokio::select! {
+                _ = work => {}
+                () = watch.lost() => {}
+            }
+            // A loss that has already happened is reported too.
+            watch.lost().await;
+            was_killed
+        })
+        .await
+    });
+    let section = timeout(AMPLE_TIME, section).await.expect("the loss ends the work").unwrap();
+    assert!(section.value);
+    assert_matches!(section.error, Some(NamedLockError::Lost { .. }));
 }

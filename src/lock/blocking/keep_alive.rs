@@ -90,6 +90,7 @@ where
     G: DerefMut<Target: AnyConnection + Sized> + Send + 'static,
 {
     let (mut guard, watch) = ready(watch_guard::<Blocking, _, G>(guard, interval, &names, connection_id))?;
+    let watch = Arc::new(watch);
     let (stop_sender, stop_receiver) = mpsc::channel::<FinalAction<G>>();
     let pings = {
         let watch = watch.clone();

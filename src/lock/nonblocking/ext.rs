@@ -11,12 +11,13 @@ use super::{
     NamedLock,
     cancel::{disarm_poison, poison_on_drop},
     keep_alive,
+    watch::Watch,
     work::AsyncWork,
 };
 use crate::{
     driver::{connection::nonblocking::NamedLockConnection, idle_scope::idle_limit, nonblocking::Nonblocking},
     error::NamedLockError,
-    lock::watch::Watch,
+    lock::watch,
     name::LockName,
     section::registry::{holds_lock_or_alias, needs_writable},
     statement::backend::NamedLockBackend,
@@ -140,8 +141,8 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     /// one millisecond is treated as one millisecond. If `interval` is not shorter than the session's `wait_timeout`,
     /// the pings follow at a third of that timeout.
     ///
-    /// If the session does not respond, [`Watch::is_lost`] returns `true` from then on, and the section fails. The same
-    /// happens if a ping finds that Galera has [aborted Diesel's open
+    /// If the session does not respond, [`Watch::lost`] completes, [`Watch::is_lost`] returns `true` from then on, and
+    /// the section fails. The same happens if a ping finds that Galera has [aborted Diesel's open
     /// transaction](crate::docs::servers_and_proxies#aborted-transactions). The crate then kills the session.
     ///
     /// `compute` must be async, because pings can be sent only while it awaits. Move any long computation that does not
@@ -183,11 +184,11 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     {
         Box::pin(async move {
             let (start, name) = (Instant::now(), "keep_alive_while".to_owned());
-            let watch = match idle_limit(self) {
-                Some(limit) => Watch::new(start, limit, name),
-                None => Watch::with_unknown_limit(start, name),
+            let state = match idle_limit(self) {
+                Some(limit) => watch::Watch::new(start, limit, name),
+                None => watch::Watch::with_unknown_limit(start, name),
             };
-            let watch = watch.requiring_writable(needs_writable::<Nonblocking, Self>(self));
+            let watch = Watch::new(state.requiring_writable(needs_writable::<Nonblocking, Self>(self)));
             keep_alive::keep_alive_while(self, interval, &watch, compute(&watch)).await
         })
     }

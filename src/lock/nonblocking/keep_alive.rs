@@ -20,6 +20,7 @@ use tokio::{
 use super::{
     cancel::{AnyOwnedConnection, disarm_poison, poison_on_drop},
     section::ActiveSection,
+    watch::Watch,
     work::catch_panic,
 };
 use crate::{
@@ -27,10 +28,7 @@ use crate::{
         connection::nonblocking::AnyConnection, nonblocking::Nonblocking, transaction_manager::TransactionStatus,
     },
     error::guard::KeepAliveError,
-    lock::{
-        owned::Owned,
-        watch::{Watch, watch_guard},
-    },
+    lock::{owned::Owned, watch::watch_guard},
     name::{LockName, names::Names},
     nesting,
     section::kill::kill_own,
@@ -69,7 +67,6 @@ use crate::{
 #[must_use = "the lock is released when the guard is dropped"]
 pub struct WatchedGuard<G> {
     watch: Arc<Watch>,
-    loss: Arc<Notify>,
     names: Names,
     connection_id: ConnectionId,
     /// Dropping this sender tells the ping task to stop.
@@ -89,12 +86,10 @@ pub(crate) async fn keep_alive<G: Watchable>(
 ) -> Result<WatchedGuard<G>, KeepAliveError<G>> {
     let (names, connection_id) = (guard.active().locks().clone(), guard.active().session());
     let (guard, watch) = watch_guard::<Nonblocking, _, G>(guard, interval, &names, connection_id).await?;
-    let loss = Arc::new(Notify::new());
-    let notified = loss.clone();
-    watch.on_loss(Box::new(move || notified.notify_waiters()));
+    let watch = Arc::new(Watch::new(watch));
     let (stop_sender, stop_receiver) = oneshot::channel();
     let task = tokio::spawn(ping_until_stopped(guard, watch.clone(), interval, stop_receiver));
-    Ok(WatchedGuard { watch, loss, names, connection_id, stop_sender, task })
+    Ok(WatchedGuard { watch, names, connection_id, stop_sender, task })
 }
 
 /// Pings the guard's session until the sender of `stop_receiver` is dropped, and then returns the guard. If the lock is
@@ -110,7 +105,7 @@ async fn ping_until_stopped<G: Watchable>(
     let mark_lost_on_drop = scopeguard::guard(watch.clone(), |watch| watch.mark_lost());
     let mut is_stopped = false;
     while ping_once(&mut guard, &watch).await {
-        if timeout(watch.time_until_next_ping(interval), &mut stop_receiver).await.is_ok() {
+        if timeout(watch.state.time_until_next_ping(interval), &mut stop_receiver).await.is_ok() {
             is_stopped = true;
             if !watch.is_lost() {
                 scopeguard::ScopeGuard::into_inner(mark_lost_on_drop);
@@ -131,8 +126,8 @@ async fn ping_until_stopped<G: Watchable>(
 
 /// Sends one ping and records the response. Returns `false` if the lock now counts as lost.
 async fn ping_once<G: Watchable>(guard: &mut G, watch: &Watch) -> bool {
-    let sent = watch.elapsed();
-    watch.record_response(sent, guard.active().still_holds().await)
+    let sent = watch.state.elapsed();
+    watch.state.record_response(sent, guard.active().still_holds().await)
 }
 
 impl<G> WatchedGuard<G> {
@@ -148,14 +143,7 @@ impl<G> WatchedGuard<G> {
 
     /// Waits until the lock is lost. This method is cancel safe: you can drop the future and call the method again.
     pub async fn lost(&self) {
-        loop {
-            let mut loss = pin!(self.loss.notified());
-            loss.as_mut().enable();
-            if self.is_lost() {
-                return;
-            }
-            let _ = timeout(self.watch.time_until_expiry(), loss).await;
-        }
+        self.watch.lost().await;
     }
 
     /// Returns how long ago the last successful ping was sent.
@@ -167,7 +155,7 @@ impl<G> WatchedGuard<G> {
     /// Returns how long ago the loss of the lock was noticed, or `None` if the lock does not count as lost.
     #[must_use]
     pub fn lost_for(&self) -> Option<Duration> {
-        self.watch.lost_for()
+        self.watch.state.lost_for()
     }
 
     /// Returns the names of the locks.
@@ -243,10 +231,10 @@ where
 async fn ping_until<C: AnyConnection>(watch: &Watch, conn: &mut C, interval: Duration, computed: &Notify) {
     let mut is_computed = false;
     loop {
-        let sent = watch.elapsed();
+        let (sent, knew_limit) = (watch.state.elapsed(), watch.state.knows_limit());
         let mut pinged = poison_on_drop(conn);
-        let response = watch.ping::<Nonblocking, C>(&mut pinged).await.map(|()| true);
-        if !watch.record_response(sent, disarm_poison(pinged, response)) {
+        let response = watch.state.ping::<Nonblocking, C>(&mut pinged).await.map(|()| true);
+        if !watch.state.record_response(sent, disarm_poison(pinged, response)) {
             watch.mark_lost();
             Nonblocking::mark_broken(conn);
             // Kill the session. If the ping was only interrupted, the session is still alive, and the release could
@@ -257,7 +245,10 @@ async fn ping_until<C: AnyConnection>(watch: &Watch, conn: &mut C, interval: Dur
             }
             return;
         }
-        is_computed = timeout(watch.time_until_next_ping(interval), computed.notified()).await.is_ok();
+        if !knew_limit {
+            watch.restart_timers();
+        }
+        is_computed = timeout(watch.state.time_until_next_ping(interval), computed.notified()).await.is_ok();
         // The lock may count as lost because no ping succeeded for too long, and the computation may already have seen
         // the loss. In that case, run the loop once more, so that the code above kills the session.
         if is_computed && !watch.is_lost() {

@@ -19,6 +19,7 @@ pub(crate) mod guard;
 pub(crate) mod keep_alive;
 pub(crate) mod section;
 pub(crate) mod transaction;
+pub(crate) mod watch;
 pub(crate) mod work;
 
 use std::time::Duration;
