@@ -178,3 +178,17 @@ async fn the_pings_continue_while_a_closure_awaits_the_loss_and_the_loss_ends_it
     assert!(section.value);
     assert_matches!(section.error, Some(NamedLockError::Lost { .. }));
 }
+
+/// `docs/async.md` advises moving the guard into the closure of `spawn_blocking`.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_guard_inside_spawn_blocking_keeps_its_lock_after_the_caller_is_cancelled() {
+    let name = unique_name("blocking_work");
+    let watched = acquire(&name, LONG).await.keep_alive(PING_INTERVAL).await.unwrap();
+    let session = watched.connection_id().get();
+    let (finish, finished) = std::sync::mpsc::channel();
+    let work = tokio::task::spawn_blocking(move || (finished.recv(), watched));
+    assert!(timeout(4 * PING_INTERVAL, work).await.is_err());
+    assert_eq!(holder(&name), Some(session));
+    finish.send(()).unwrap();
+    until("the lock to be free", || holder(&name).is_none()).await;
+}
