@@ -131,8 +131,8 @@ impl<C: AnyConnection + Send + 'static> LeaderElection<C> {
     ///
     /// By default, a campaign refuses such a server with [`NamedLockError::ReadOnly`] and tries again on a new
     /// connection, and a leader steps down when its server becomes read-only. With this option, neither happens, so
-    /// each server can have its own leader. A read-only server refuses to issue a fencing token, so the campaign still
-    /// fails there if the database has the table for tokens.
+    /// each server can have its own leader. A leader that is elected on a read-only server writes no fencing token, so
+    /// it has no [term](Leadership::term).
     ///
     /// ```no_run
     /// # use diesel::{Connection, MysqlConnection};
@@ -366,9 +366,10 @@ impl<C: AnyConnection> Leadership<C> {
     /// is a fencing token, which [`fence::check`](crate::fence::check) rejects once another leader has been elected.
     ///
     /// Returns `None` if the leader's database has no table for [fencing tokens](crate::fence). Also returns `None` if
-    /// the account lacks a [grant](crate::docs::sql_and_grants#grants) on that table, in which case the previous
-    /// leader's token stays valid, so that leader can still pass its checks and write. If you rely on terms, treat
-    /// `None` as an error, and don't start the work.
+    /// the account lacks a [grant](crate::docs::sql_and_grants#grants) on that table, or if the leader was elected [on
+    /// a read-only server](LeaderElection::allow_read_only). The previous leader's token then stays valid, so that
+    /// leader can still pass its checks and write. If you rely on terms, treat `None` as an error, and don't start the
+    /// work.
     #[cfg(feature = "fence")]
     #[must_use]
     pub fn term(&self) -> Option<FencingToken> {

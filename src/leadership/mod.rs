@@ -56,10 +56,10 @@
 //!   [`Instant`](std::time::Instant) stops while a machine is suspended.
 
 // For maintainers: `protocol.rs` implements the campaign once. Each attempt connects, checks whether the server is
-// writable, acquires the lock as a guard, issues a fencing token if the database has the table for tokens, and starts
-// the pings. `blocking.rs` and `nonblocking.rs` have the public types, and implement the trait `Candidate` for the
-// steps that differ between them. A `Leadership` is the pinged guard together with a flag that `StepDown` sets
-// (`step_down.rs`). A *term* is the period for which one leader leads. The fencing token is the term's number.
+// writable, acquires the lock as a guard, issues a fencing token where that is possible, and starts the pings.
+// `blocking.rs` and `nonblocking.rs` have the public types, and implement the trait `Candidate` for the steps that
+// differ between them. A `Leadership` is the pinged guard together with a flag that `StepDown` sets (`step_down.rs`). A
+// *term* is the period for which one leader leads. The fencing token is the term's number.
 
 #[cfg(feature = "blocking")]
 mod blocking;

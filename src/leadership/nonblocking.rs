@@ -332,9 +332,10 @@ impl<C: AnyOwnedConnection> Leadership<C> {
     /// been elected.
     ///
     /// Returns `None` if the leader's database has no table for [fencing tokens](crate::fence). Also returns `None` if
-    /// the account lacks a [grant](crate::docs::sql_and_grants#grants) on that table, in which case the previous
-    /// leader's token stays valid, so that leader can still pass its checks and write. If you rely on terms, treat
-    /// `None` as an error, and don't start the work.
+    /// the account lacks a [grant](crate::docs::sql_and_grants#grants) on that table, or if the leader was elected [on
+    /// a read-only server](LeaderElection::allow_read_only). The previous leader's token then stays valid, so that
+    /// leader can still pass its checks and write. If you rely on terms, treat `None` as an error, and don't start the
+    /// work.
     #[cfg(feature = "fence")]
     #[must_use]
     pub fn term(&self) -> Option<FencingToken> {

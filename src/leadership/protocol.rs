@@ -178,8 +178,8 @@ impl Election {
         Err(error)
     }
 
-    /// Begins a term for a candidate that has just acquired the lock. Issues a fencing token if the database has the
-    /// table for tokens, and starts pinging the connection.
+    /// Begins a term for a candidate that has just acquired the lock. Issues a fencing token where that is
+    /// possible, and starts pinging the connection.
     pub(super) async fn begin_term<K: Candidate<C>, C>(
         &self,
         mut guard: K::Guard,
@@ -189,13 +189,7 @@ impl Election {
             K::tracker(&mut guard).watch_for_demotion();
         }
         #[cfg(feature = "fence")]
-        let token = match next_token::<K::Driver, C>(&mut guard, self.name().clone()).await {
-            Err(error @ FenceError::NoTable { .. }) => {
-                debug!(target: TARGET, "elected leader without a fencing token: {error}");
-                None
-            }
-            token => Some(token.map_err(CampaignError::NoTerm)?),
-        };
+        let token = self.issue_token::<K::Driver, C>(&mut guard).await?;
         let connection = K::tracker(&mut guard).session().get();
         let mut limit = Duration::from_secs(self.idle_limit.as_secs());
         let watched = loop {
@@ -218,6 +212,27 @@ impl Election {
                 token,
             },
         ))
+    }
+
+    /// Issues the token of a new term. Returns `None` if the server is read-only, or has no table for tokens.
+    #[cfg(feature = "fence")]
+    async fn issue_token<D: Driver<C>, C>(&self, conn: &mut C) -> Result<Option<FencingToken>, CampaignError> {
+        // Ask first instead of trying the write. `read_only` does not stop a privileged account, whose token would make
+        // a replica differ from its primary.
+        if self.allows_read_only {
+            let is_read_only = query_with_retry::<D, C, _>(conn, &IsReadOnly).await;
+            if is_read_only.map_err(|error| self.broken_error(error))? {
+                debug!(target: TARGET, "elected leader without a fencing token: the server is read-only");
+                return Ok(None);
+            }
+        }
+        match next_token::<D, C>(conn, self.name().clone()).await {
+            Err(error @ FenceError::NoTable { .. }) => {
+                debug!(target: TARGET, "elected leader without a fencing token: {error}");
+                Ok(None)
+            }
+            token => token.map(Some).map_err(CampaignError::NoTerm),
+        }
     }
 
     fn broken_error(&self, source: Error) -> CampaignError {

@@ -1,6 +1,6 @@
 //! Tests recovery from a switchover that leaves the old primary running in read-only mode, with its connections open.
 
-use std::assert_matches;
+use std::{assert_matches, time::Duration};
 
 use diesel::{Connection, connection::SimpleConnection};
 use diesel_named_lock::{
@@ -32,10 +32,7 @@ struct Pair {
 impl Pair {
     fn new() -> Self {
         let servers = in_parallel(|_| start(&[]));
-        for mut conn in servers.iter().map(connect_to) {
-            conn.run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap();
-            conn.batch_execute("CREATE DATABASE plain; CREATE USER app@localhost; GRANT SELECT, INSERT, UPDATE ON *.* TO app@localhost").unwrap();
-        }
+        servers.iter().for_each(|server| prepare(&mut connect_to(server)));
         Self { proxy: Proxy::to(&servers[0]), servers }
     }
 
@@ -53,6 +50,15 @@ impl Pair {
     fn is_held_on_the_new_primary(&self, name: &str) -> bool {
         number(&mut connect_to(&self.servers[1]), &format!("SELECT IS_FREE_LOCK('{name}') AS number")) == Some(0)
     }
+}
+
+/// Creates the crate's tables, the empty database `plain`, and the account `app`.
+fn prepare(conn: &mut DbConnection) {
+    conn.run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap();
+    conn.batch_execute(
+        "CREATE DATABASE plain; CREATE USER app@localhost; GRANT SELECT, INSERT, UPDATE ON *.* TO app@localhost",
+    )
+    .unwrap();
 }
 
 fn set_read_only(server: &Server, is_on: bool) {
@@ -275,14 +281,24 @@ async fn a_leader_on_a_demoted_primary_steps_down_and_is_elected_on_the_new_one(
     assert!(pair.is_held_on_the_new_primary("blocking") && pair.is_held_on_the_new_primary("async"));
 }
 
-#[test]
-fn a_candidate_that_allows_a_read_only_server_leads_there() {
-    let server = start(&["--read-only=ON"]);
-    let pool = r2d2_of(server.url(), 1);
-    let election = LeaderElection::new("replica", move || pool.get()).unwrap().allow_read_only();
-    let leader = election.campaign(AMPLE_TIME).unwrap();
-    assert!(!leader.stepped_down(SECOND));
-    leader.resign().unwrap();
+/// `root` could write a token on a read-only server, which would make a replica differ from its primary.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_candidate_that_allows_a_read_only_server_leads_there_without_a_term() {
+    let server = start(&[]);
+    let mut conn = connect_to(&server);
+    prepare(&mut conn);
+    let app = server.tcp_url().replace("root", "app");
+    for (url, is_read_only) in [(&*app, false), (&app, true), (server.tcp_url(), true)] {
+        set_read_only(&server, is_read_only);
+        let blocking = candidate(&unique_name("blocking"), url).allow_read_only().campaign(Duration::ZERO).unwrap();
+        let task = async_candidate(&unique_name("async"), url).allow_read_only();
+        let task = task.campaign(Duration::ZERO).await.unwrap();
+        assert_eq!([blocking.term().is_none(), task.term().is_none()], [is_read_only; 2], "{url}");
+        assert!(!blocking.stepped_down(SECOND / 3) && task.is_leader());
+        blocking.resign().unwrap();
+        task.resign().await.unwrap();
+        assert_eq!(number(&mut conn, "SELECT COUNT(*) AS number FROM named_lock_fences"), Some(2));
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -307,12 +323,12 @@ async fn wait_for_old_leader_prevents_two_leaders_at_once() {
 /// After a switchover, the new primary grants the lock to another caller.
 #[test]
 fn pings_and_still_holds_report_a_loss_after_a_demotion_unless_the_lock_allows_that() {
-    let (server, interval) = (start(&[]), std::time::Duration::from_millis(10));
+    let (server, interval) = (start(&[]), Duration::from_millis(10));
     for allows in [false, true] {
         let lock = |lock: NamedLock| if allows { lock.allow_read_only() } else { lock };
         let single = || lock(NamedLock::new(unique_name("demoted")).unwrap());
         // Returns whether `is_lost` becomes true after a demotion. `silent_for` shows when a later ping has succeeded.
-        let demote = |is_lost: &dyn Fn() -> bool, silent_for: &dyn Fn() -> std::time::Duration| {
+        let demote = |is_lost: &dyn Fn() -> bool, silent_for: &dyn Fn() -> Duration| {
             set_read_only(&server, true);
             let demoted = std::time::Instant::now();
             wait_until("a ping", || is_lost() || silent_for() + interval < demoted.elapsed());
@@ -352,7 +368,7 @@ fn pings_and_still_holds_report_a_loss_after_a_demotion_unless_the_lock_allows_t
 async fn async_pings_and_still_holds_report_a_loss_after_a_demotion() {
     use nonblocking::NamedLockExt;
 
-    let (server, interval) = (start(&[]), std::time::Duration::from_millis(10));
+    let (server, interval) = (start(&[]), Duration::from_millis(10));
     let lock = || nonblocking::NamedLock::new(unique_name("demoted")).unwrap();
     let connect = || testkit::nonblocking::polling::connect_to(server.tcp_url());
     let watched = lock().acquire(connect().await).await.unwrap().keep_alive(interval).await.unwrap();
