@@ -63,11 +63,12 @@ impl LockTracker {
     /// Switches autocommit on again if a closure has switched it off, and kills the session if that fails. `may_be_set`
     /// is the result of [`may_have_set_autocommit`](Self::may_have_set_autocommit).
     ///
-    /// After a success, the setting is kept if the application still has the connection, because it may rely on that.
+    /// After a known success, the setting is kept if the application still has the connection, because it may rely on
+    /// that.
     pub(super) async fn restore_autocommit<D: Driver<C>, C>(&mut self, conn: &mut C, may_be_set: Option<bool>) {
         let was_on = self.checked_start.is_some_and(|start| start.autocommit) && self.outer_depth == 0;
         // Without our hook, only a failure is worth a query.
-        let is_wanted = self.has_failed || self.gives_up_connection && may_be_set.is_some();
+        let is_wanted = self.has_failed || self.always_restores_autocommit && may_be_set.is_some();
         if !was_on || !is_wanted || may_be_set == Some(false) || self.killed {
             return;
         }

@@ -24,7 +24,7 @@ impl LockTracker {
     /// Records the section, which has acquired its locks for `request`.
     pub(super) fn register<D: Driver<C>, C>(&mut self, conn: &mut C, request: &Request) {
         self.needs_writable = !request.allows_read_only;
-        self.gives_up_connection = request.is_for_pool;
+        self.always_restores_autocommit = request.is_for_pool;
         D::with_history(conn, |history| {
             self.registered.autocommit_changes = Some(history.autocommit_changes);
             history.sections += 1;

@@ -64,9 +64,9 @@ pub(crate) struct LockTracker {
     pub(super) rolls_back_raw: bool,
     /// Whether the application's closure has returned an error or has panicked.
     pub(super) has_failed: bool,
-    /// Whether the application can't use the connection after the release, because a pool gets it back or it is
-    /// dropped.
-    pub(super) gives_up_connection: bool,
+    /// Whether the release restores autocommit even if no failure is known. That is so if a pool gets the connection
+    /// back, if the connection is dropped, or if the closure's value does not show a failure.
+    pub(super) always_restores_autocommit: bool,
     /// The transaction that a job has begun for its closure, until the job ends it.
     #[cfg(feature = "job")]
     pub(super) transaction: Option<super::job_transaction::JobTransaction>,
@@ -99,7 +99,7 @@ impl LockTracker {
             found_raw_transaction: false,
             rolls_back_raw: false,
             has_failed: false,
-            gives_up_connection: false,
+            always_restores_autocommit: false,
             #[cfg(feature = "job")]
             transaction: None,
             abort: AssertUnwindSafe(None),
@@ -158,10 +158,9 @@ impl LockTracker {
         self.has_failed |= has_failed;
     }
 
-    /// Records that the application can't use the connection after the release.
-    #[cfg(feature = "blocking")]
-    pub(crate) fn give_up_connection(&mut self) {
-        self.gives_up_connection = true;
+    /// Makes the release restore autocommit even if no failure is known.
+    pub(crate) fn always_restore_autocommit(&mut self) {
+        self.always_restores_autocommit = true;
     }
 
     /// Sets whether the release asks for a raw transaction and rolls it back, even in a session that is not checked.

@@ -76,6 +76,34 @@ fn the_next_write_is_stored_after_an_error_or_a_panic() {
     }
 }
 
+/// `section` can't tell whether its closure's value is an error.
+#[test]
+fn the_next_write_is_stored_after_section_whatever_its_closure_returns() {
+    let shop = shop();
+    let mut conn = shop.connect();
+    for (sql, succeeds) in SWITCHES.into_iter().flat_map(|sql| [(sql, false), (sql, true)]) {
+        let work = |conn: &mut DbConnection| conn.batch_execute(sql).and(succeeds.ok_or(Error::NotFound));
+        assert_eq!(lock().section(&mut conn, work).unwrap().into_result(), succeeds.ok_or(Error::NotFound));
+        assert_next_write_is_stored(&shop, &mut conn, &format!("{sql}, {succeeds}"));
+    }
+}
+
+#[test]
+fn section_costs_no_more_than_run_unless_the_closure_may_have_set_autocommit() {
+    let lock = lock();
+    for has_own_hook in [false, true] {
+        let mut conn = connect();
+        if has_own_hook {
+            conn.set_instrumentation(before_each_statement(|_| {}));
+        }
+        let work = |conn: &mut DbConnection| conn.batch_execute("DO 1");
+        let mut cost = |section: Section<'_>| round_trips_of(&mut conn, |conn| section(conn, &work).unwrap());
+        let run: Section<'_> = &|conn, work| lock.run(conn, work);
+        warm_up(|| cost(run));
+        assert_eq!(cost(&|conn, work| lock.section(conn, work)?.into_result()), cost(run), "{has_own_hook}");
+    }
+}
+
 #[test]
 fn a_connection_returns_to_its_pool_with_autocommit_from_a_guard_or_a_pooled_section() {
     let shop = shop();
@@ -109,12 +137,14 @@ fn the_next_write_is_stored_after_a_transaction_was_left_open() {
 }
 
 #[test]
-fn autocommit_stays_off_after_a_success_and_if_it_was_off_before_the_section() {
+fn autocommit_stays_off_after_a_successful_run_and_if_it_was_off_before_the_section() {
     let mut conn = connect();
     for result in [Ok(()), Err(Error::NotFound)] {
         let _ = lock().run(&mut conn, |conn| conn.batch_execute("SET autocommit = 0").and(result));
         assert_eq!(number(&mut conn, "SELECT @@autocommit + 0 AS number"), Some(0));
     }
+    lock().section(&mut conn, |conn| conn.batch_execute("SET autocommit = 0")).unwrap().into_result().unwrap();
+    assert_eq!(number(&mut conn, "SELECT @@autocommit + 0 AS number"), Some(0));
 }
 
 #[test]

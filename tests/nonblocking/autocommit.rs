@@ -7,7 +7,7 @@ use testkit::{
     backend::AsyncDbConnection,
     common::{panic_on_purpose, unique_name},
     hooks::before_each_statement,
-    nonblocking::{bb8_of, number, panics},
+    nonblocking::{bb8_of, connect, number, panics},
 };
 
 async fn fail(conn: &mut AsyncDbConnection) -> QueryResult<()> {
@@ -51,5 +51,16 @@ async fn autocommit_is_on_again_after_an_error_or_a_panic() {
         guard.transaction(async |conn| fail(conn).await).await.unwrap_err();
         drop(guard.release().await.unwrap());
         assert_is_on("guard").await;
+    }
+}
+
+/// `section` can't tell whether its closure's value is an error.
+#[tokio::test]
+async fn autocommit_is_on_again_after_section_whatever_its_closure_returns() {
+    let (lock, mut conn) = (NamedLock::new(unique_name("autocommit")).unwrap(), connect().await);
+    for succeeds in [false, true] {
+        let section = lock.section(&mut conn, async |conn| fail(conn).await.or_else(|error| succeeds.ok_or(error)));
+        assert_eq!(section.await.unwrap().into_result(), succeeds.ok_or(Error::NotFound));
+        assert_eq!(number(&mut conn, "SELECT @@autocommit + 0 AS number").await, 1, "{succeeds}");
     }
 }

@@ -224,7 +224,7 @@ impl<C: AnyConnection> NamedLockGuard<C> {
     /// Releases the lock like [`release`](Self::release), but does not log errors.
     #[cfg(feature = "quorum")]
     pub(crate) fn release_quietly(mut self) -> Result<C, GuardError<C>> {
-        self.active_mut().tracker().give_up_connection();
+        self.active_mut().tracker().always_restore_autocommit();
         let (Owned(conn), _, section) = self.active.take().expect(NOT_RELEASED).finish_quietly(());
         match section.error {
             None => Ok(conn),

@@ -244,6 +244,10 @@ impl NamedLock {
     /// Runs a section like [`run`](Self::run), but with a closure that may return any type. The returned [`Section`]
     /// contains the closure's value even if the lock was lost.
     ///
+    /// This method can't tell whether the closure has failed. So if the closure switches autocommit off, the section
+    /// switches it on again whatever the closure returns, unless the connection has [your own, unwrapped
+    /// `Instrumentation`](crate::docs::transactions#with-your-own-instrumentation).
+    ///
     /// ```no_run
     /// # use diesel::MysqlConnection;
     /// # use diesel_named_lock::{NamedLock, NamedLockError};
@@ -267,6 +271,8 @@ impl NamedLock {
         C: AnyConnection,
         F: FnOnce(&mut C) -> T,
     {
-        Ok(section::enter(conn, self)?.run(work))
+        let mut active = section::enter(conn, self)?;
+        active.tracker().always_restore_autocommit();
+        Ok(active.run(work))
     }
 }

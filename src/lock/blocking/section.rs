@@ -136,7 +136,7 @@ impl<P: BlockingAccess> ActiveSection<P> {
     /// Releases the locks like `finish`, on behalf of a destructor, which can't return an error.
     pub(crate) fn finish_on_drop(mut self) {
         self.is_error_returned = false;
-        self.tracker().give_up_connection();
+        self.tracker().always_restore_autocommit();
         let _ = self.finish(());
     }
 

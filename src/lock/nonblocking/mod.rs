@@ -295,6 +295,10 @@ impl NamedLock {
     /// Runs a section like [`run`](Self::run), but with a closure that may return any type. The returned [`Section`]
     /// contains the closure's value even if the lock was lost.
     ///
+    /// This method can't tell whether the closure has failed. So if the closure switches autocommit off, the section
+    /// switches it on again whatever the closure returns, unless the connection has [your own, unwrapped
+    /// `Instrumentation`](crate::docs::transactions#with-your-own-instrumentation).
+    ///
     /// # Errors
     ///
     /// Returns an error only if the closure has not run. An error that occurs after the closure has started is reported
@@ -314,7 +318,10 @@ impl NamedLock {
         async move {
             let (names, request) = lock.into_request()?;
             match section::begin(conn, names, request).await {
-                Ok(active) => Ok(active.run(work, |_| true).await),
+                Ok(mut active) => {
+                    active.tracker().always_restore_autocommit();
+                    Ok(active.run(work, |_| true).await)
+                }
                 Err(failure) => Err(failure.with_holder().await.into_parts().1),
             }
         }
