@@ -153,7 +153,7 @@ fn a_read_only_server_counts_as_down_unless_it_is_allowed() {
         Program::start(shell(&line).env("DATABASE_URL", server.url()))
     };
     set_read_only(1).unwrap();
-    for options in ["-E0", "-q --shared", "--allow-read-only --require-writable"] {
+    for options in ["-E0", "-q --shared"] {
         let refused = start(options).finish();
         assert_eq!((refused.status, &*refused.stdout), (69, ""));
         assert_one_message(&refused.stderr, "is read-only");

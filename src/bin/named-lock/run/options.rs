@@ -88,14 +88,10 @@ pub struct RunOptions {
     #[arg(long, conflicts_with = "several")]
     pub fenced: bool,
 
-    /// Accept a read-only server, such as a replica. A lock on that server excludes no run on the primary
-    #[arg(long, overrides_with = "_require_writable")]
+    /// Accept a read-only server, such as a replica. A lock on that server excludes no run on the primary. Without
+    /// this option, a read-only server counts as down, and the lock is lost if the server becomes read-only
+    #[arg(long)]
     pub allow_read_only: bool,
-
-    /// Treat a read-only server as if it were down, which is the default. With --timeout, wait for a writable server,
-    /// and otherwise fail. If the server becomes read-only while the command runs, the lock counts as lost
-    #[arg(long = "require-writable")]
-    _require_writable: bool,
 
     /// What happens to the command and its descendants if the lock is lost
     #[arg(long, value_name = "WHAT", value_enum, default_value_t = OnLoss::Term)]
