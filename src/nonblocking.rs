@@ -55,7 +55,8 @@ pub mod job {
     //! module [`crate::job`], which explains how jobs work.
 
     pub use crate::job::{
-        Alarm, JobError, JobOutcome, JobRun, JobState, JobStatus, LedgerCursor, LedgerEntry, LedgerError, MarkedDone,
+        Alarm, JobError, JobOutcome, JobRun, JobState, JobStatus, LedgerCursor, LedgerEntry, LedgerError, MadeDue,
+        MarkedDone, NotDueReason,
         monitor::nonblocking::{read_ledger, read_ledger_page, server_time},
         nonblocking::{AsyncJobWork, SingletonJob},
     };

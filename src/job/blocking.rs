@@ -82,7 +82,7 @@ impl SingletonJob {
     /// match outcome {
     ///     JobOutcome::Ran(rows) => println!("{rows} invoices"),
     ///     JobOutcome::Busy(holder) => println!("being done: {holder:?}"),
-    ///     JobOutcome::NotDue { .. } => println!("done already"),
+    ///     JobOutcome::NotDue { reason, .. } => println!("{reason}"),
     /// }
     /// # Ok(())
     /// # }

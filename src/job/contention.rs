@@ -165,10 +165,14 @@ impl SingletonJob {
             snapshot.job.as_ref().zip(holder.as_deref()).is_some_and(|(row, holder)| {
                 is_run_of(row, holder) && row.flags().is_none_or(|flags| !flags.is_for_key)
             });
-        let job = self.name().clone();
+        let is_in_ledger = holder.as_deref().is_some_and(|holder| snapshot.rows().any(|row| is_run_of(row, holder)));
+        let may_be_other_database = !self.is_per_database && !is_in_ledger;
+        let (job, origin) = (self.name().clone(), Origin::here());
         Err(Skip::Error(match self.key.clone() {
-            Some(key) => JobError::OtherKeyRunning { job, key, holder, is_scheduled_run, origin: Origin::here() },
-            None => JobError::OtherWorkRunning { job, holder, origin: Origin::here() },
+            Some(key) => {
+                JobError::OtherKeyRunning { job, key, holder, is_scheduled_run, may_be_other_database, origin }
+            }
+            None => JobError::OtherWorkRunning { job, holder, may_be_other_database, origin },
         }))
     }
 

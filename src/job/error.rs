@@ -165,7 +165,7 @@ pub enum JobError {
     #[error(
         "job `{job}` has run and succeeded{}, but its ledger did not confirm that: {source}; the job may run again; to \
          prevent that, call `mark_done`{}",
-        if key.is_some() { format!(" for {}", subject(.key, &None)) } else { String::new() },
+        if key.is_some() || period.is_some() { format!(" for {}", subject(.key, .period)) } else { String::new() },
         if key.is_none() && period.is_none() {
             ", unless its status shows the success or a later run".to_owned()
         } else {
@@ -331,10 +331,10 @@ pub enum JobError {
         excerpt(.key),
         if *is_scheduled_run { "its scheduled run" } else { "other work" },
         held_by(.holder),
-        if *is_scheduled_run {
-            " when that run has ended, or wait longer for the lock"
-        } else {
-            ", wait longer for the lock, or use a lock per key and per database on all machines"
+        match (is_scheduled_run, may_be_other_database) {
+            (true, _) => " when that run has ended, or wait longer for the lock",
+            (_, true) => ", wait longer for the lock, or use a lock per key and per database on all machines",
+            _ => ", wait longer for the lock, or use a lock per key on all machines",
         },
         job = .job.escaped()
     )]
@@ -349,6 +349,9 @@ pub enum JobError {
         /// Whether the holder is running the job for a period or an interval. No key can start during such a run, even
         /// with [`lock_per_key`](super::SingletonJob::lock_per_key).
         is_scheduled_run: bool,
+        /// Whether the holder may be running the job in another database, which
+        /// [`per_database`](super::SingletonJob::per_database) would allow at the same time.
+        may_be_other_database: bool,
         #[doc(hidden)]
         origin: Origin,
     },
@@ -357,9 +360,14 @@ pub enum JobError {
     /// doing that work. For example, the holder is running a backfill, the previous period, or the same job in another
     /// database. The closure has not run.
     #[error(
-        "job `{job}` is due but has not run: its lock is busy with other work, such as a key, an earlier period or \
-         another database{}; call it again, wait longer for the lock, or use a lock per database on all machines",
+        "job `{job}` is due but has not run: its lock is busy with other work, such as a key{}{}; call it again{}",
+        if *may_be_other_database { ", an earlier period or another database" } else { " or an earlier period" },
         held_by(.holder),
+        if *may_be_other_database {
+            ", wait longer for the lock, or use a lock per database on all machines"
+        } else {
+            " when that work has ended, or wait longer for the lock"
+        },
         job = .job.escaped()
     )]
     #[non_exhaustive]
@@ -368,6 +376,9 @@ pub enum JobError {
         job: LockName,
         /// The session that holds the lock, or `None` if the lock had just been released.
         holder: Option<Box<SessionInfo>>,
+        /// Whether the holder may be running the job in another database, which
+        /// [`per_database`](super::SingletonJob::per_database) would allow at the same time.
+        may_be_other_database: bool,
         #[doc(hidden)]
         origin: Origin,
     },

@@ -72,7 +72,8 @@ mod status;
 
 pub use self::{
     error::{JobError, LedgerError},
+    maintenance::{MadeDue, MarkedDone},
     monitor::*,
-    outcome::{JobOutcome, JobRun, JobState, JobStatus, LedgerEntry, MarkedDone},
+    outcome::{JobOutcome, JobRun, JobState, JobStatus, LedgerEntry, NotDueReason},
     singleton::SingletonJob,
 };

@@ -13,14 +13,14 @@ use crate::{
 /// The `Display` text of an outcome is meant for logs. It says whether the closure has run, and if not, why.
 ///
 /// ```
-/// use diesel_named_lock::job::JobOutcome;
+/// use diesel_named_lock::job::{JobOutcome, NotDueReason};
 ///
-/// fn report(outcome: JobOutcome<usize>) {
+/// /// Returns whether a consumer may acknowledge the message for which it has called a job.
+/// fn is_done(outcome: &JobOutcome<()>) -> bool {
 ///     match outcome {
-///         JobOutcome::Ran(rows) => println!("{rows} rows"),
-///         JobOutcome::Busy(_) => println!("its lock is held"),
-///         JobOutcome::NotDue { next: Some(_), .. } => println!("not due yet"),
-///         JobOutcome::NotDue { next: None, .. } => println!("never due again"),
+///         JobOutcome::Ran(()) => true,
+///         JobOutcome::Busy(_) => false,
+///         JobOutcome::NotDue { reason, .. } => *reason == NotDueReason::Succeeded,
 ///     }
 /// }
 /// ```
@@ -40,16 +40,42 @@ pub enum JobOutcome<T> {
     /// released by the time the holder was looked up, or if the lookup failed.
     Busy(Option<SessionInfo>),
     /// The job is not due. The closure has not run.
-    ///
-    /// **`NotDue` does not mean that the job has succeeded.** The job may be waiting for a retry. A job that has used
-    /// up its attempts also returns `NotDue`, unless you set
-    /// [`fail_if_given_up`](crate::job::SingletonJob::fail_if_given_up).
     #[non_exhaustive]
     NotDue {
-        /// When the job is due next, according to the server's clock. `None` if the job has succeeded for this key, or
-        /// if no further attempt is allowed for this key.
+        /// Why the job is not due. Only [`Succeeded`](NotDueReason::Succeeded) means that the work is done.
+        reason: NotDueReason,
+        /// When the job is due next, according to the server's clock. `None` for a key that has succeeded or is given
+        /// up.
         next: Option<SystemTime>,
     },
+}
+
+/// Why a job is [not due](JobOutcome::NotDue) for its key, period or interval.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum NotDueReason {
+    /// A run has succeeded, or [`mark_done`](crate::job::SingletonJob::mark_done) has recorded a success.
+    Succeeded,
+    /// The last run has failed or was abandoned, and its retry is not due yet. If the next period begins first, that
+    /// period runs instead.
+    AwaitingRetry,
+    /// The last allowed attempt has failed or was abandoned. A job with
+    /// [`fail_if_given_up`](crate::job::SingletonJob::fail_if_given_up) returns an error instead.
+    GivenUp,
+    /// The key has not run, and [`at_most_every`](crate::job::SingletonJob::at_most_every) delays it after the run of
+    /// another key.
+    AwaitingInterval,
+}
+
+impl fmt::Display for NotDueReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Succeeded => "it has already succeeded",
+            Self::AwaitingRetry => "its last run has not succeeded, and it is waiting for a retry",
+            Self::GivenUp => "its last run has not succeeded, and it is given up",
+            Self::AwaitingInterval => "another key has run too recently",
+        })
+    }
 }
 
 impl<T> fmt::Display for JobOutcome<T> {
@@ -58,12 +84,10 @@ impl<T> fmt::Display for JobOutcome<T> {
             Self::Ran(_) => write!(f, "run"),
             Self::Busy(Some(holder)) => write!(f, "not run: its lock is held by {holder}"),
             Self::Busy(None) => write!(f, "not run: its lock was held by another session"),
-            Self::NotDue { next: Some(next) } => {
-                write!(f, "not run: not due before {}, by the server's clock", format_time(*next))
+            Self::NotDue { reason, next: Some(next) } => {
+                write!(f, "not run: not due before {}, by the server's clock: {reason}", format_time(*next))
             }
-            Self::NotDue { next: None } => {
-                write!(f, "not run: this key is done (it has succeeded, or used up its attempts)")
-            }
+            Self::NotDue { reason, next: None } => write!(f, "not run for this key: {reason}"),
         }
     }
 }
@@ -131,37 +155,6 @@ pub struct JobStatus {
     pub(super) has_waived_failure: bool,
 }
 
-/// The result of [`SingletonJob::mark_done`](crate::job::SingletonJob::mark_done): the work that now counts as done.
-///
-/// The `Display` text is a phrase without the job's name, such as `marked as done for period 2027-01-15T02:00:00Z`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct MarkedDone {
-    /// Whether the call has recorded a success. If not, the work was already done, and the call has changed nothing.
-    pub changed: bool,
-    /// The key that is done, if the job has one.
-    pub key: Option<String>,
-    /// The period that is done, if the job has periods.
-    pub period: Option<Range<SystemTime>>,
-    /// The start of the successful run, from which an [interval](crate::job::SingletonJob::at_most_every) counts.
-    pub started: SystemTime,
-    /// The current period, if it is later than `period`. The job's next call runs it.
-    pub still_due: Option<Range<SystemTime>>,
-}
-
-impl fmt::Display for MarkedDone {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.changed { "marked as done" } else { "unchanged: it was already done" })?;
-        match &self.period {
-            Some(period) => write!(f, " for period {}", format_time(period.start))?,
-            None if self.key.is_none() => write!(f, " for the interval that began at {}", format_time(self.started))?,
-            None => {}
-        }
-        let Some(current) = &self.still_due else { return Ok(()) };
-        write!(f, "; the current period, {}, is still due", format_time(current.start))
-    }
-}
-
 /// The state of a run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -207,11 +200,15 @@ pub struct LedgerEntry {
 mod tests {
     use std::time::{Duration, UNIX_EPOCH};
 
-    use super::JobOutcome;
+    use super::{JobOutcome, NotDueReason::*};
 
     #[test]
-    fn the_text_of_not_due_says_when_the_job_is_due() {
-        let outcome = JobOutcome::<()>::NotDue { next: Some(UNIX_EPOCH + Duration::from_secs(1_800_000_000)) };
-        assert_eq!(outcome.to_string(), "not run: not due before 2027-01-15T08:00:00Z, by the server's clock");
+    fn the_text_of_not_due_says_why_and_until_when() {
+        let text = |reason, next| JobOutcome::<()>::NotDue { reason, next }.to_string();
+        assert_eq!(
+            text(Succeeded, Some(UNIX_EPOCH + Duration::from_secs(1_800_000_000))),
+            "not run: not due before 2027-01-15T08:00:00Z, by the server's clock: it has already succeeded"
+        );
+        assert_eq!(text(GivenUp, None), "not run for this key: its last run has not succeeded, and it is given up");
     }
 }

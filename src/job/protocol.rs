@@ -12,10 +12,10 @@ use diesel::result::Error;
 use log::warn;
 
 use super::{
-    due::Verdict,
+    due::{RunEnd, Verdict},
     error::JobError,
     ledger,
-    outcome::{JobOutcome, JobRun, JobState},
+    outcome::{JobOutcome, JobRun, JobState, NotDueReason},
     period::PERIOD_KEY,
     row::Row,
     singleton::SingletonJob,
@@ -52,7 +52,7 @@ const KEPT_ALIVE_IDLE_LIMIT: Duration = Duration::from_mins(1);
 /// Why the closure does not run.
 pub(super) enum Skip {
     Busy(Option<Box<SessionInfo>>),
-    NotDue(Option<SystemTime>),
+    NotDue(NotDueReason, Option<SystemTime>),
     Error(JobError),
 }
 
@@ -60,7 +60,7 @@ impl Skip {
     pub(super) fn outcome<T, E: From<JobError>>(self) -> Result<JobOutcome<T>, E> {
         match self {
             Self::Busy(holder) => Ok(JobOutcome::Busy(holder.map(|holder| *holder))),
-            Self::NotDue(next) => Ok(JobOutcome::NotDue { next }),
+            Self::NotDue(reason, next) => Ok(JobOutcome::NotDue { reason, next }),
             Self::Error(error) => Err(error.into()),
         }
     }
@@ -244,18 +244,22 @@ impl SingletonJob {
         if let Some(other) = self.shorter_schedule(snapshot) {
             return JobError::TwoSchedules { job: self.name().clone(), other }.into();
         }
-        if let Some(row) = self.relevant_row(snapshot)
-            && let Some(past) = row.past_run().filter(|&past| self.policy.gives_up(past))
-        {
-            let (job, key, committed_early) = (self.name().clone(), self.key.clone(), past.committed_early);
-            let error =
-                JobError::GivenUp { job, key, period: row.period(), attempts: past.attempt, next, committed_early };
-            if self.fails_if_given_up || committed_early {
-                return error.into();
-            }
-            warn!(target: TARGET, "{error}");
+        let Some((row, past)) = self.relevant_row(snapshot).and_then(|row| Some((row, row.past_run()?))) else {
+            return Skip::NotDue(NotDueReason::AwaitingInterval, next);
+        };
+        if past.end == RunEnd::Succeeded {
+            return Skip::NotDue(NotDueReason::Succeeded, next);
         }
-        Skip::NotDue(next)
+        if !self.policy.gives_up(past) {
+            return Skip::NotDue(NotDueReason::AwaitingRetry, next);
+        }
+        let (job, key, committed_early) = (self.name().clone(), self.key.clone(), past.committed_early);
+        let error = JobError::GivenUp { job, key, period: row.period(), attempts: past.attempt, next, committed_early };
+        if self.fails_if_given_up || committed_early {
+            return error.into();
+        }
+        warn!(target: TARGET, "{error}");
+        Skip::NotDue(NotDueReason::GivenUp, next)
     }
 
     /// Returns the length of the periods of another schedule, if its runs keep this job from becoming due.

@@ -1,6 +1,9 @@
 //! Builds the errors and warnings about a run that needs a repair, and the phrases that their messages share.
 
-use std::{ops::Range, time::SystemTime};
+use std::{
+    ops::Range,
+    time::{SystemTime, UNIX_EPOCH},
+};
 
 use diesel::result::Error;
 use log::warn;
@@ -50,7 +53,10 @@ pub(super) fn given_up(key: &Option<String>, period: &Period, attempts: u64, com
 /// followed late. The run of an interval has no name, so its advice expires instead.
 pub(super) fn for_this_run(has_key: bool, period: &Period) -> String {
     match period {
-        Some(period) => format!(" with `for_period({})`", format_time(period.start)),
+        Some(period) => {
+            let seconds = period.start.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+            format!(" with `for_period(UNIX_EPOCH + Duration::from_secs({seconds}))`")
+        }
         None if has_key => " for that key".to_owned(),
         None => " before the next run is due".to_owned(),
     }

@@ -377,8 +377,8 @@ impl SingletonJob {
     /// are allowed for its current period, key or interval have been made without success. You limit the number of
     /// attempts with [`max_attempts`](Self::max_attempts) or [`no_retry_after_failure`](Self::no_retry_after_failure).
     ///
-    /// By default, a call for a job that is given up returns [`NotDue`](super::JobOutcome::NotDue), as it does after a
-    /// success, and logs the `GivenUp` error at `warn` level.
+    /// By default, a call for a job that is given up returns [`NotDue`](super::JobOutcome::NotDue) with the reason
+    /// [`GivenUp`](super::NotDueReason::GivenUp), and logs the error at `warn` level.
     pub fn fail_if_given_up(mut self) -> Self {
         self.fails_if_given_up = true;
         self
@@ -420,7 +420,9 @@ impl SingletonJob {
     /// # use diesel::MysqlConnection;
     /// # use diesel_named_lock::job::{JobError, SingletonJob};
     /// fn repeat(conn: &mut MysqlConnection, start: std::time::SystemTime) -> Result<(), JobError> {
-    ///     SingletonJob::new("shop:interest")?.for_period(start).make_due(conn)
+    ///     let made_due = SingletonJob::new("shop:interest")?.for_period(start).make_due(conn)?;
+    ///     println!("{made_due}");
+    ///     Ok(())
     /// }
     /// ```
     ///

@@ -62,6 +62,17 @@ fn without_a_key_the_message_says_that_the_keys_of_the_job_stay_as_they_are() {
     job.assert_run("--once-for a true", 75, "");
 }
 
+#[test]
+fn the_message_says_by_when_a_period_must_be_called() {
+    let job = Job::new();
+    job.assert_run("--once-per 36500d false", 1, "");
+    for result in ["is due again", "is unchanged: it was already due"] {
+        let output = job.output_of("make-due", "");
+        let parts = [result, "for period 1970-01-01T00:00:00Z", "call it before 2069-12-06T23:59:50Z", "backfill"];
+        assert!(parts.iter().all(|part| output.contains(part)), "{output}");
+    }
+}
+
 const DECADE: &str = "--once-per 3650d --max-attempts 1";
 
 /// Lets an application's run of the current period fail after a commit.
@@ -83,7 +94,7 @@ fn the_advice_for_a_given_up_period_repeats_that_period() {
         }
         let (error, period) = (job.assert_run(&format!("{DECADE} true"), 75, ""), job.period());
         assert_short(&error);
-        assert!(job.follow_advice(&error, "make-due").stdout.ends_with(&format!("is due again for period {period}\n")));
+        assert!(job.follow_advice(&error, "make-due").stdout.contains(&format!("is due again for period {period};")));
         job.assert_run(&format!("{DECADE} printenv NAMED_LOCK_PERIOD"), 0, &period);
     }
 }

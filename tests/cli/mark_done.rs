@@ -81,6 +81,18 @@ fn a_job_that_has_never_run_needs_its_schedule_and_then_stays_done_after_a_backf
 }
 
 #[test]
+fn a_schedule_that_differs_from_the_recorded_one_is_refused_and_the_recorded_one_is_shown() {
+    let job = Job::new();
+    job.assert_run("--once-per 3650d --offset 90m false", 1, "");
+    for wrong in ["--once-per 3650d", "--once-per 3650d --offset 1h", "--once-per 1d --offset 90m"] {
+        let refused = job.start("mark-done", wrong).finish();
+        assert_failure(&refused, 1, "`--once-per 3650d --offset 90m`");
+    }
+    job.assert_run("--once-per 3650d --offset 90m -c 'echo ran; false'", 1, "ran");
+    assert!(job.output_of("mark-done", "--once-per 3650d --offset 90m").contains("is marked as done"));
+}
+
+#[test]
 fn nothing_is_recorded_while_a_run_is_in_progress() {
     let job = Job::new();
     let mut running = job.start("run", "--once-for a -c 'echo ready; cat; false'");

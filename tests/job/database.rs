@@ -145,3 +145,12 @@ pub fn set_clock(conn: &mut DbConnection, after: Duration) -> SystemTime {
 pub fn clock_at(after: Duration) -> String {
     format!("SET timestamp = {}.{:06}", (MIDNIGHT + after).as_secs(), after.subsec_micros())
 }
+
+/// Returns the period that the advice in `message` names, by evaluating the argument that it gives for `for_period`.
+#[track_caller]
+pub fn advised_period(message: &str) -> SystemTime {
+    testkit::manual::assert_short(message);
+    let argument = message.split_once("`for_period(UNIX_EPOCH + Duration::from_secs(");
+    let seconds = argument.and_then(|(_, rest)| rest.split_once("))`")).expect(message).0;
+    SystemTime::UNIX_EPOCH + Duration::from_secs(seconds.parse().unwrap())
+}

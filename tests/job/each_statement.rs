@@ -45,7 +45,7 @@ fn maintenance_that_returns_ok_is_committed() {
             assert_runs(&job, &mut observer);
             let result = match removes {
                 true => job.remove_keys_older_than(&mut conn, Duration::ZERO).map(|removed| assert_eq!(removed, 1)),
-                false => job.make_due(&mut conn),
+                false => job.make_due(&mut conn).map(|made_due| assert!(made_due.changed)),
             };
             if result.is_ok() {
                 assert_runs(&job, &mut observer);

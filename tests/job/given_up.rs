@@ -3,7 +3,7 @@
 use std::assert_matches;
 
 use diesel::connection::SimpleConnection;
-use diesel_named_lock::job::{JobError, JobOutcome, SingletonJob, read_ledger};
+use diesel_named_lock::job::{JobError, JobOutcome, NotDueReason, SingletonJob, read_ledger};
 use log::Level;
 use testkit::{formats::*, logged::logged};
 
@@ -11,6 +11,27 @@ use crate::{cost::count_round_trips, database::*, monitor::alarms};
 
 fn logs_given_up(work: impl FnOnce()) -> bool {
     logged(work).iter().any(|entry| entry.level == Level::Warn && entry.text.contains("given up after attempt 2"))
+}
+
+#[test]
+fn not_due_says_whether_the_work_has_succeeded_awaits_a_retry_or_is_given_up() {
+    let database = database_with_ledger();
+    let mut conn = database.connect();
+    set_clock(&mut conn, HOUR);
+    let reason = |job: &SingletonJob, conn: &mut _| match run(job, conn) {
+        Ok(JobOutcome::NotDue { reason, .. }) => reason,
+        outcome => panic!("{outcome:?}"),
+    };
+    for job in [job("why").once_per(DAY), job("why").at_most_every(DAY), job("why").once_for(1)] {
+        run_and_fail(&job, &mut conn);
+        assert_eq!(reason(&job.clone().retry_backoff(HOUR, HOUR), &mut conn), NotDueReason::AwaitingRetry);
+        assert_eq!(reason(&job.clone().max_attempts(1), &mut conn), NotDueReason::GivenUp);
+        assert_runs(&job, &mut conn);
+        assert_eq!(reason(&job, &mut conn), NotDueReason::Succeeded);
+    }
+    let limited = job("why").at_most_every(DAY);
+    assert_runs(&limited.clone().once_for(1), &mut conn);
+    assert_eq!(reason(&limited.once_for(2), &mut conn), NotDueReason::AwaitingInterval);
 }
 
 #[test]

@@ -9,7 +9,7 @@ use std::{
 use diesel::{connection::SimpleConnection, prelude::*};
 use diesel_named_lock::{
     NamedLockError,
-    job::{JobError, JobOutcome, JobState},
+    job::{JobError, JobOutcome, JobState, SingletonJob},
 };
 use testkit::{
     backend::DbConnection,
@@ -215,6 +215,21 @@ fn an_update_of_the_ledger_that_is_interrupted_without_an_error_is_repeated() {
     proxy.interrupt_silently(2, "UPDATE named_lock_ledger");
     job.make_due(&mut conn).unwrap();
     assert_eq!(run(&job, &mut conn).unwrap(), RAN);
+}
+
+#[test]
+fn make_due_fails_if_every_attempt_to_write_is_interrupted_without_an_error() {
+    let database = database_with_ledger();
+    let (proxy, mut conn) = connect_through_proxy(&database);
+    let now = set_clock(&mut conn, Duration::ZERO);
+    let daily = || job("silent").once_per(DAY);
+    for (job, period) in [(job("silent").once_for(1), None), (daily(), None), (daily(), Some(now))] {
+        assert_runs(&job, &mut conn);
+        proxy.interrupt_silently(u32::MAX, "UPDATE named_lock_ledger");
+        let error = period.into_iter().fold(job, SingletonJob::for_period).make_due(&mut conn).unwrap_err();
+        assert!(error.is_transient() && error.to_string().contains("not been made due"), "{error}");
+        proxy.interrupt(0, "");
+    }
 }
 
 #[test]

@@ -1,9 +1,6 @@
 //! Follows the advice for a period whose run needs a repair, both at once and one period late.
 
-use std::{
-    assert_matches,
-    time::{Duration, SystemTime},
-};
+use std::{assert_matches, time::Duration};
 
 use diesel::{Connection, connection::SimpleConnection, result::Error::NotFound};
 use diesel_named_lock::job::{JobError, SingletonJob};
@@ -21,14 +18,6 @@ struct Shop {
 
 fn charge(conn: &mut DbConnection, day: u32, item: u32) -> Result<(), JobError> {
     Ok(conn.batch_execute(&format!("INSERT INTO charges (day, item) VALUES ({day}, {item})"))?)
-}
-
-/// Returns the period that the advice in `message` names.
-#[track_caller]
-fn advised_period(message: &str) -> SystemTime {
-    assert_short(message);
-    let start = message.split_once("`for_period(").and_then(|(_, rest)| rest.split_once(')')).expect(message).0;
-    humantime::parse_rfc3339(start).unwrap()
 }
 
 impl Shop {

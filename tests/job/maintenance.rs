@@ -18,14 +18,38 @@ fn a_job_that_is_made_due_runs_once_more_and_keeps_its_history() {
     let now = set_clock(&mut conn, HOUR);
     let hourly = || job("due").at_most_every(HOUR);
     for job in [job("due").once_per(DAY), job("due").once_for(1).lock_per_key(), hourly(), hourly().once_for(1)] {
-        job.make_due(&mut conn).unwrap();
+        let unknown = job.make_due(&mut conn).unwrap();
+        assert!(!unknown.changed && !unknown.has_run && unknown.to_string().contains("spelling"), "{unknown:?}");
         assert_runs(&job, &mut conn);
-        for _ in 0..2 {
-            job.make_due(&mut conn).unwrap();
+        for changes in [true, false] {
+            let made_due = job.make_due(&mut conn).unwrap();
+            assert_eq!((made_due.changed, made_due.has_run), (changes, true));
         }
         assert_eq!(database.health(&job), (Some(now), 0));
         assert_eq!(assert_runs(&job, &mut conn).attempt, 1);
         assert_matches!(run(&job, &mut conn), Ok(JobOutcome::NotDue { .. }), "{job:?}");
+    }
+}
+
+#[test]
+fn a_period_that_is_made_due_runs_only_if_it_is_called_before_the_time_in_the_result() {
+    let database = database_with_ledger();
+    let mut conn = database.connect();
+    for (early_by, runs_that_period) in [(Duration::from_secs(1), true), (Duration::from_secs(0), false)] {
+        let by_name = job("deadline");
+        let daily = by_name.clone().once_per(DAY).offset(2 * HOUR).max_attempts(1);
+        set_clock(&mut conn, 2 * HOUR);
+        run_and_fail(&daily, &mut conn);
+        set_clock(&mut conn, 9 * HOUR);
+        let made_due = by_name.make_due(&mut conn).unwrap();
+        assert_eq!(made_due.period, Some(time(2 * HOUR)..time(26 * HOUR)));
+        let deadline = made_due.call_before.unwrap().duration_since(time(Duration::ZERO)).unwrap();
+        set_clock(&mut conn, deadline - early_by);
+        // A run for the next period would wait until that period begins, so look only at which period is due.
+        assert_eq!(by_name.make_due(&mut conn).unwrap().period == made_due.period, runs_that_period);
+        if runs_that_period {
+            assert_eq!(assert_runs(&daily, &mut conn).period, made_due.period);
+        }
     }
 }
 
@@ -78,7 +102,7 @@ fn make_due_and_key_removal_are_refused_inside_a_transaction() {
     let database = database_with_ledger();
     let job = job("inside").once_for(1);
     database.connect().test_transaction(|conn| {
-        for refused in [job.make_due(conn), job.remove_keys_older_than(conn, DAY).map(drop)] {
+        for refused in [job.make_due(conn).map(drop), job.remove_keys_older_than(conn, DAY).map(drop)] {
             assert_matches!(refused, Err(JobError::Lock(NamedLockError::OpenTransaction { .. })));
         }
         QueryResult::Ok(())

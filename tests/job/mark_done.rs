@@ -167,7 +167,7 @@ fn after_make_due_the_current_period_or_the_key_is_done() {
     {
         run_unrecorded(&job, &database, HOUR);
         let conn = &mut connect_at(&database, DAY + HOUR);
-        job.mark_done(conn).and_then(|_| job.make_due(conn)).and_then(|()| job.mark_done(conn)).unwrap();
+        job.mark_done(conn).and_then(|_| job.make_due(conn)).and_then(|_| job.mark_done(conn)).unwrap();
         assert_eq!(run(&job, conn).unwrap(), next);
     }
 }

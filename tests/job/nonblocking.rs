@@ -72,11 +72,11 @@ async fn a_job_that_a_task_has_run_is_not_due_for_blocking_or_async_callers() {
     let JobOutcome::Ran(Some(inside)) = inside else { panic!("{inside:?}") };
     assert_eq!((inside.state, inside.runs, inside.connection_id.get()), (JobState::Running, 1, own));
     let blocking = job::SingletonJob::from(job.clone()).run(&mut database.connect(), |_| Ok::<_, JobError>(()));
-    for second in [blocking.unwrap(), run(&job, &mut conn).await.unwrap()] {
-        assert_matches!(second, JobOutcome::NotDue { next: Some(_), .. });
-    }
+    let blocking = blocking.unwrap();
+    let JobOutcome::NotDue { next: Some(next), .. } = blocking else { panic!("{blocking:?}") };
+    assert_eq!(run(&job, &mut conn).await.unwrap(), blocking);
     assert_matches!(last_run(&database, &job).state, JobState::Succeeded { .. });
-    assert_eq!(run(&job.clone().once_for("a"), &mut conn).await.unwrap(), run(&job, &mut conn).await.unwrap());
+    assert_eq!(run(&job.clone().once_for("a"), &mut conn).await.unwrap(), not_before(next));
     assert_free(job.name().as_str());
 }
 

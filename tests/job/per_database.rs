@@ -32,6 +32,24 @@ fn a_running_job_is_busy_only_in_its_own_database() {
 }
 
 #[test]
+fn a_lock_per_database_is_advised_only_if_the_holder_may_be_in_another_database() {
+    let (production, staging) = (database_with_ledger(), database_with_ledger());
+    let advises_it = |job: &SingletonJob, database: &Database| {
+        let error = run(job, &mut database.connect()).unwrap_err();
+        assert_matches!(error, JobError::OtherWorkRunning { .. } | JobError::OtherKeyRunning { .. });
+        error.to_string().contains("per database")
+    };
+    let (shared, separate) = (job("advice"), job("advice").per_database());
+    for (job, other_database) in [(shared, Some(&staging)), (separate, None)] {
+        let calls = [job.clone().once_per(SingletonJob::MAX_INTERVAL), job.clone().once_for("other")];
+        during_run(&job.once_for("backfill"), &production, || {
+            assert!(!calls.iter().any(|call| advises_it(call, &production)));
+            assert!(other_database.is_none_or(|other| calls.iter().all(|call| advises_it(call, other))));
+        });
+    }
+}
+
+#[test]
 fn still_holds_accepts_the_name_of_the_job_and_the_name_of_its_lock() {
     let database = database_with_ledger();
     for job in jobs().map(SingletonJob::per_database) {

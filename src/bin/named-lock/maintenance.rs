@@ -1,6 +1,10 @@
 //! The subcommands `make-due` and `mark-done`, which change whether a job or one of its keys is due.
 
-use std::time::{Duration, SystemTime};
+use std::{
+    fmt,
+    ops::Range,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
 
 use clap::Args;
 use diesel_async::AsyncMysqlConnection;
@@ -12,7 +16,7 @@ use diesel_named_lock::{
 use crate::{
     exit_status,
     failure::Failure,
-    jobs::{format_time, next_page},
+    jobs::next_page,
     output::print_line,
     server::{ServerOptions, with_response_limit},
     sql::connect_for_ledger,
@@ -31,8 +35,8 @@ Exit status:
 const MARK_DONE_HELP: &str = "\
 Exit status:
    0  the success is recorded, now or earlier
-   1  nothing was changed, because the job's schedule is unknown, or --period is neither the
-      current period nor that of the last run
+   1  nothing was changed, because the job's schedule is unknown or differs from --once-per
+      and --offset, or --period is neither the current period nor that of the last run
   64  the command line is wrong, or names no server
   69  the server can't be reached, or refused the login or a query
   75  nothing was changed, because a run is in progress";
@@ -40,7 +44,8 @@ Exit status:
 /// Lets a job run again in its current period, or for one of its keys
 ///
 /// The next `run` of the job executes its command, even if the job has already succeeded or has used up its attempts.
-/// This command runs nothing itself, and does not stop a run that is in progress.
+/// For a period, that run must start before the period ends, and the output says when that is. This command runs
+/// nothing itself, and does not stop a run that is in progress.
 #[derive(Args)]
 #[command(after_help = MAKE_DUE_HELP)]
 pub struct MakeDueOptions {
@@ -57,7 +62,8 @@ pub struct MakeDueOptions {
 #[derive(Args)]
 #[command(after_help = MARK_DONE_HELP)]
 pub struct MarkDoneOptions {
-    /// The length of the job's periods, as for `run`. Needed only if the job has never run for a period
+    /// The length of the job's periods, as for `run`. Needed only if the job has never run for a period, and
+    /// refused if the last run had another schedule
     #[arg(long, value_name = "TIME", value_parser = period, conflicts_with = "once_for")]
     once_per: Option<Duration>,
 
@@ -117,30 +123,65 @@ impl Target {
     }
 }
 
+/// The values of `--once-per` and `--offset`. The `Display` text has those options.
+#[derive(Clone, Copy, PartialEq)]
+struct Schedule {
+    length: Duration,
+    offset: Duration,
+}
+
+impl Schedule {
+    /// Returns the schedule that has `period`.
+    fn of(period: Range<SystemTime>) -> Option<Self> {
+        let length = period.end.duration_since(period.start).ok()?;
+        let offset = period.end.duration_since(UNIX_EPOCH).ok()?.as_nanos().checked_rem(length.as_nanos())?;
+        Some(Self { length, offset: Duration::from_nanos_u128(offset) })
+    }
+}
+
+impl fmt::Display for Schedule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "--once-per {} --offset {}", in_one_unit(self.length), in_one_unit(self.offset))
+    }
+}
+
+/// Formats `time` in the largest unit that divides it. humantime would use months, which `--once-per` refuses.
+fn in_one_unit(time: Duration) -> String {
+    let (millis, units) = (time.as_millis(), [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1000, "s")]);
+    let (size, unit) = units.into_iter().find(|&(size, _)| millis.is_multiple_of(size)).unwrap_or((1, "ms"));
+    format!("{}{unit}", millis / size)
+}
+
 pub async fn make_due(MakeDueOptions { target }: &MakeDueOptions) -> Result<u8, Failure> {
     let (job, subject, mut conn) = target.open(SingletonJob::new(&target.name)?).await?;
     let Some(last) = with_response_limit(job.status(&mut conn)).await?? else {
         let text = format!("{subject} has never run in this database, so nothing was changed; `jobs` lists the runs");
         return Err(Failure::unchanged(text));
     };
-    with_response_limit(job.make_due(&mut conn)).await??;
-    let period = match target.period {
-        Some(start) => &format!(" for period {}", format_time(start)),
-        None if last.period.is_some() => " for the current period",
-        None => "",
-    };
-    let when = if last.state == JobState::Running { ", once its current run has ended" } else { "" };
-    print_line(&format!("{subject} is due again{period}{when}{}", target.reminder_of_keys(&mut conn).await?))?;
+    let made_due = with_response_limit(job.make_due(&mut conn)).await??;
+    let when = if last.state == JobState::Running { "; it can run once its current run has ended" } else { "" };
+    print_line(&format!("{subject} is {made_due}{when}{}", target.reminder_of_keys(&mut conn).await?))?;
     Ok(exit_status::OK)
 }
 
 pub async fn mark_done(MarkDoneOptions { once_per, offset, target }: &MarkDoneOptions) -> Result<u8, Failure> {
     let mut job = SingletonJob::new(&target.name)?;
-    if let Some(length) = *once_per {
-        job = job.once_per(length).offset(offset.unwrap_or_default());
+    let given = once_per.map(|length| Schedule { length, offset: offset.unwrap_or_default() });
+    if let Some(Schedule { length, offset }) = given {
+        job = job.once_per(length).offset(offset);
     }
     let (job, subject, mut conn) = target.open(job).await?;
-    let is_new = with_response_limit(job.status(&mut conn)).await??.is_none();
+    let last = with_response_limit(job.status(&mut conn)).await??;
+    let is_new = last.is_none();
+    // A success under another schedule can count for a period of the job that has not begun, whose run is then skipped.
+    if let Some(recorded) = last.and_then(|last| Schedule::of(last.period?))
+        && given.is_some_and(|given| given != recorded)
+    {
+        return Err(Failure::unchanged(format!(
+            "{subject} was not changed: its last run had another schedule, `{recorded}`; give that schedule, or leave \
+             out both options"
+        )));
+    }
     let marked = with_response_limit(job.mark_done(&mut conn)).await??;
     let spelling = if is_new { "; it has never run in this database, so check the spelling with `jobs`" } else { "" };
     print_line(&format!("{subject} is {marked}{spelling}{}", target.reminder_of_keys(&mut conn).await?))?;

@@ -7,21 +7,22 @@ use crate::{
         blocking::{Blocking, ready},
         connection::AnyConnection,
     },
-    job::{JobError, MarkedDone, SingletonJob},
+    job::{JobError, MadeDue, MarkedDone, SingletonJob},
     lock::blocking::section,
 };
 
 impl SingletonJob {
     /// Makes the job or its key due again, so that it can run and succeed one more time. The count of attempts starts
     /// again, so the job or key is no longer [given up](crate::job::JobStatus::given_up). The rest of the status does
-    /// not change.
+    /// not change. The result shows which work is due, and whether the call has changed anything. A job or key that
+    /// has never run is not affected.
     ///
     /// If the job has periods, the current period becomes due, even if it is not the one that you had in mind. To
-    /// repeat a particular period, name it with [`for_period`](Self::for_period).
+    /// repeat a particular period, name it with [`for_period`](Self::for_period). The period runs only if the job is
+    /// called [before that period ends](MadeDue::call_before).
     ///
     /// If the job has a key, only that key becomes due, and its next run does not wait for
-    /// [`at_most_every`](Self::at_most_every). A key that has never run is not affected. A key that has failed raises
-    /// an [alarm](Self::alarms) until it succeeds.
+    /// [`at_most_every`](Self::at_most_every). A key that has failed raises an [alarm](Self::alarms) until it succeeds.
     ///
     /// This method does not acquire the lock, and does not wait for a run in progress. That run continues, and the job
     /// is due when it has ended. But the method is refused during a `run_transaction` for the key or interval, because
@@ -33,11 +34,12 @@ impl SingletonJob {
     /// # Errors
     ///
     /// Returns [`JobError::RunInProgress`], [`JobError::OutdatedLedger`] or any error of [`status`](Self::status).
-    /// Inside a transaction, returns [`OpenTransaction`](crate::NamedLockError::OpenTransaction).
+    /// Returns [`JobError::Ledger`] if the write did not happen. Inside a transaction, returns
+    /// [`OpenTransaction`](crate::NamedLockError::OpenTransaction).
     ///
     /// With `for_period`, returns [`JobError::PeriodOver`] or [`JobError::UnknownPeriod`] unless that period is the
     /// current one, and [`JobError::NoSchedule`] if neither the job's options nor the ledger show its periods.
-    pub fn make_due<C: AnyConnection>(&self, conn: &mut C) -> Result<(), JobError> {
+    pub fn make_due<C: AnyConnection>(&self, conn: &mut C) -> Result<MadeDue, JobError> {
         ready(self.waive_last_run::<Blocking, C>(conn))
     }
 

@@ -1,14 +1,18 @@
 //! The implementation of `make_due` and `remove_keys_older_than`.
 //!
-//! `blocking` and `nonblocking` contain those public methods, and `mark_done`.
+//! `blocking` and `nonblocking` contain those public methods, and `mark_done`. `results` has what they return.
 
 #[cfg(feature = "blocking")]
 mod blocking;
 #[cfg(feature = "async")]
 mod nonblocking;
+mod results;
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
+use diesel::result::{DatabaseErrorKind, Error};
+
+pub use self::results::{MadeDue, MarkedDone};
 use super::{
     error::JobError,
     ledger::{self, server_time},
@@ -30,38 +34,51 @@ use crate::{
     section::{acquire, refusal::check_without_lock},
 };
 
+const NOT_WRITTEN: &str = "it has not been made due, because each write was interrupted; call `make_due` again";
+
 impl SingletonJob {
     /// Makes the job due by marking its last run as waived. A waived run does not delay the next run.
-    pub(super) async fn waive_last_run<D: Driver<C>, C>(&self, conn: &mut C) -> Result<(), JobError> {
+    pub(super) async fn waive_last_run<D: Driver<C>, C>(&self, conn: &mut C) -> Result<MadeDue, JobError> {
         self.begin_maintenance::<D, C>(conn).await?;
-        if let Some(start) = self.named_period {
-            return self.waive_period::<D, C>(conn, start).await;
-        }
-        let snapshot = self.committed_snapshot::<D, C>(conn).await?;
-        let rows = self.rows_to_waive::<D, C>(conn, &snapshot).await?;
-        let waived = ledger::update::<D, C>(conn, &sql::make_due(rows), snapshot.autocommits()).await;
-        waived.map_err(|failed| self.write_error(failed))
-    }
-
-    /// Waives the run for the period that begins at `start`, and no later run.
-    async fn waive_period<D: Driver<C>, C>(&self, conn: &mut C, start: SystemTime) -> Result<(), JobError> {
         for pause in pauses() {
-            let snapshot = self.committed_snapshot::<D, C>(conn).await?;
-            let now = self.clock::<D, C>(conn, &snapshot).await?;
-            let run = match self.find_period(start, snapshot.last_period(), now)? {
-                NamedPeriod::Due => break,
-                NamedPeriod::Recorded { is_over: true, .. } => return Err(self.period_over(start)),
-                NamedPeriod::Recorded { row, .. } => row.runs,
-            };
-            let waiver = sql::make_due_up_to(self.rows_to_waive::<D, C>(conn, &snapshot).await?, run);
-            let waived = ledger::write::<D, C>(conn, &waiver, snapshot.autocommits()).await;
-            if waived.map_err(|failed| self.write_error(failed))? > 0 {
-                break;
+            if let Some(made_due) = self.try_to_waive::<D, C>(conn).await? {
+                return Ok(made_due);
             }
-            // Another run has started since the read, perhaps for the next period, or the statement was interrupted.
             D::pause(pause).await;
         }
-        Ok(())
+        let error = Error::DatabaseError(DatabaseErrorKind::Unknown, Box::new(NOT_WRITTEN.to_owned()));
+        Err(self.ledger_error(Failed { number: None, error }))
+    }
+
+    /// Returns `None` if the write has missed the run that it was meant for. That happens if the statement was
+    /// interrupted, or if the caller has named a period and another run has started, perhaps for the next period.
+    async fn try_to_waive<D: Driver<C>, C>(&self, conn: &mut C) -> Result<Option<MadeDue>, JobError> {
+        let snapshot = self.committed_snapshot::<D, C>(conn).await?;
+        let last = if self.named_period.is_some() { snapshot.last_period() } else { self.relevant_row(&snapshot) };
+        let may_have_periods = self.key.is_none() && self.policy.interval.is_none();
+        let periods = self.policy.periods().or(last.and_then(Row::periods)).filter(|_| may_have_periods);
+        let now = self.clock::<D, C>(conn, &snapshot).await?;
+        let made_due = |changed| MadeDue {
+            changed,
+            has_run: last.is_some(),
+            key: self.key.clone(),
+            period: periods.map(|periods| periods.at(now)),
+            call_before: periods.map(|periods| periods.at(now).end - periods.tolerance()),
+        };
+        let named_run = match self.named_period {
+            Some(start) => match self.find_period(start, last, now)? {
+                NamedPeriod::Due => return Ok(Some(made_due(false))),
+                NamedPeriod::Recorded { is_over: true, .. } => return Err(self.period_over(start)),
+                NamedPeriod::Recorded { row, .. } => Some(row.runs),
+            },
+            None => None,
+        };
+        // Write even if the ledger has no run, because only the write detects an outdated table without rows.
+        let rows = self.rows_to_waive::<D, C>(conn, &snapshot).await?;
+        let waiver = named_run.map_or_else(|| sql::make_due(rows), |run| sql::make_due_up_to(rows, run));
+        let written = ledger::write::<D, C>(conn, &waiver, snapshot.autocommits()).await;
+        let is_written = written.map_err(|failed| self.write_error(failed))? > 0;
+        Ok((is_written || last.is_none()).then(|| made_due(last.is_some_and(|row| !row.is_waived()))))
     }
 
     async fn rows_to_waive<D: Driver<C>, C>(&self, conn: &mut C, snapshot: &Snapshot) -> Result<Rows<'_>, JobError> {

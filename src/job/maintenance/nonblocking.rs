@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use crate::{
     driver::{connection::nonblocking::AnyConnection, nonblocking::Nonblocking},
-    job::{JobError, MarkedDone, nonblocking::SingletonJob},
+    job::{JobError, MadeDue, MarkedDone, nonblocking::SingletonJob},
     lock::nonblocking::{
         cancel::{disarm_poison, poison_on_drop},
         section,
@@ -27,7 +27,7 @@ impl SingletonJob {
     ///
     /// Returns the same errors as the blocking version.
     #[expect(clippy::manual_async_fn, reason = "`Send` is part of the signature, also for generic callers")]
-    pub fn make_due<C: AnyConnection>(&self, conn: &mut C) -> impl Future<Output = Result<(), JobError>> + Send {
+    pub fn make_due<C: AnyConnection>(&self, conn: &mut C) -> impl Future<Output = Result<MadeDue, JobError>> + Send {
         async move {
             let mut conn = poison_on_drop(conn);
             let result = self.0.waive_last_run::<Nonblocking, C>(&mut conn).await;

@@ -140,7 +140,10 @@ impl Sequence {
         let called = self.site.call(&mut self.conn, &job, now, work, || {
             if repairs {
                 assert_eq!(self.site.mark_done(&mut self.other, target), Err(Refusal::RunInProgress));
-                assert_eq!(self.site.make_due(&mut self.other, target), can_make_due.ok_or(Refusal::RunInProgress));
+                assert_eq!(
+                    self.site.make_due(&mut self.other, target),
+                    can_make_due.ok_or(Refusal::RunInProgress).map(|()| true)
+                );
             }
         });
         assert_eq!(called, expected);

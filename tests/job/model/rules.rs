@@ -57,7 +57,7 @@ pub struct History {
 #[derive(Debug, PartialEq)]
 pub enum Call {
     Runs { attempt: u64, period: Option<Duration> },
-    NotDue { next: Option<Duration> },
+    NotDue { has_succeeded: bool, next: Option<Duration> },
     GivenUp { period: Option<Duration>, is_partly_committed: bool },
 }
 
@@ -169,7 +169,7 @@ impl Model {
         let (own, period) = (self.history(key), self.period(key, self.now));
         let Some(last) = own.binding_run().filter(|run| self.period(key, run.started) == period) else {
             return match self.end_of_interval().filter(|&end| end > self.now && !own.is_made_due) {
-                Some(end) => Call::NotDue { next: Some(end) },
+                Some(end) => Call::NotDue { has_succeeded: false, next: Some(end) },
                 None => Call::Runs { attempt: 1, period },
             };
         };
@@ -184,7 +184,7 @@ impl Model {
         } else if own.is_given_up(self.retries) {
             Call::GivenUp { period, is_partly_committed: last.is_partly_committed }
         } else {
-            Call::NotDue { next }
+            Call::NotDue { has_succeeded: last.end == End::Succeeded, next }
         }
     }
 
@@ -217,17 +217,19 @@ impl Model {
         }
     }
 
-    pub fn make_due(&mut self, Target { key, period, has_schedule }: Target) -> Result<(), Refusal> {
+    /// Returns whether the call changes anything.
+    pub fn make_due(&mut self, Target { key, period, has_schedule }: Target) -> Result<bool, Refusal> {
         if let Some(start) = period {
             let is_last = self.is_last_period(start, has_schedule)?;
             if start != period_of(self.now) {
                 return Err(Refusal::PeriodOver);
             } else if !is_last {
-                return Ok(());
+                return Ok(false);
             }
         }
+        let changes = self.history(key).binding_run().is_some();
         key.map_or(Some(&mut self.job), |key| self.keys.get_mut(key)).into_iter().for_each(History::make_due);
-        Ok(())
+        Ok(changes)
     }
 
     pub fn mark_done(&mut self, Target { key, period, has_schedule }: Target) -> Result<Mark, Refusal> {

@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use diesel::{connection::SimpleConnection, result::Error::NotFound};
-use diesel_named_lock::job::{self, JobError, JobOutcome, JobRun, JobState, SingletonJob};
+use diesel_named_lock::job::{self, JobError, JobOutcome, JobRun, JobState, NotDueReason, SingletonJob};
 use testkit::{backend::DbConnection, common::*};
 
 use super::rules::*;
@@ -110,7 +110,9 @@ impl Site {
         };
         let Some(ran) = ran else {
             return match outcome {
-                Ok(JobOutcome::NotDue { next, .. }) => Call::NotDue { next: next.map(since_midnight) },
+                Ok(JobOutcome::NotDue { reason, next, .. }) => {
+                    Call::NotDue { has_succeeded: reason == NotDueReason::Succeeded, next: next.map(since_midnight) }
+                }
                 Err(JobError::GivenUp { period, committed_early, .. }) => {
                     Call::GivenUp { period: start_of(period), is_partly_committed: committed_early }
                 }
@@ -127,8 +129,8 @@ impl Site {
         ran
     }
 
-    pub fn make_due(&self, conn: &mut DbConnection, target: Target) -> Result<(), Refusal> {
-        self.target(target).make_due(conn).map_err(refusal)
+    pub fn make_due(&self, conn: &mut DbConnection, target: Target) -> Result<bool, Refusal> {
+        self.target(target).make_due(conn).map(|made_due| made_due.changed).map_err(refusal)
     }
 
     pub fn mark_done(&self, conn: &mut DbConnection, target: Target) -> Result<Mark, Refusal> {

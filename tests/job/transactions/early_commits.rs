@@ -4,7 +4,6 @@ use std::assert_matches;
 
 use diesel::connection::SimpleConnection;
 use diesel_named_lock::job::{JobError, JobOutcome, JobState, SingletonJob};
-use humantime::Timestamp;
 use log::Level;
 use testkit::{
     backend::DbConnection,
@@ -23,7 +22,7 @@ use super::{
     in_shared_database,
     other_engines::{WRITE_NOTE, mixes_engines},
 };
-use crate::database::{DAY, HOUR, RAN, clock_at, job, time};
+use crate::database::{DAY, HOUR, RAN, advised_period, clock_at, job, time};
 
 pub const DUPLICATE_KEY: &str = "INSERT INTO carts VALUES (1, 1), (1, 1)";
 
@@ -345,9 +344,7 @@ fn the_advice_stores_each_days_charge_once_whether_it_is_followed_at_once_or_a_d
             conn.batch_execute(&format!("DELETE FROM {table}; {today}")).unwrap();
             host.settings = &today;
             let message = host.run(&job, &steps).unwrap().unwrap_err().to_string();
-            assert_short(&message);
-            let period: Timestamp =
-                message.split("`for_period(").nth(1).unwrap().split(')').next().unwrap().parse().unwrap();
+            let period = advised_period(&message);
             assert_eq!(shop.rows(table), 1, "{message}");
             if is_late {
                 conn.batch_execute(&tomorrow).unwrap();
@@ -358,7 +355,7 @@ fn the_advice_stores_each_days_charge_once_whether_it_is_followed_at_once_or_a_d
                 conn.batch_execute(&format!("DELETE FROM {table} WHERE job <> 'charge'")).unwrap();
                 if let Err(refusal) = failed.make_due(conn) {
                     assert!(is_late && refusal.to_string().contains("backfill"), "{refusal}");
-                    assert_eq!(charge(&SingletonJob::new(job.name()).unwrap().once_for(period), conn), RAN);
+                    assert_eq!(charge(&SingletonJob::new(job.name()).unwrap().once_for("backfill"), conn), RAN);
                 }
             } else {
                 assert_eq!(failed.mark_done(conn).is_err(), is_late);
@@ -403,7 +400,7 @@ fn make_due_lets_a_partly_committed_run_be_repeated_and_mark_done_settles_it() {
         ] {
             host.run(&job, &[Write, Sql("COMMIT"), Kill]).unwrap().unwrap_err();
             assert!(shop.status(&job).committed_early);
-            if repeats { job.make_due(conn) } else { job.mark_done(conn).map(drop) }.unwrap();
+            if repeats { job.make_due(conn).map(drop) } else { job.mark_done(conn).map(drop) }.unwrap();
             assert!(!shop.status(&job).committed_early);
             assert_eq!(host.run(&job, &[Write]).unwrap().unwrap() == RAN, repeats);
             assert_eq!((shop.invoices(&job), job.alarms(conn, DAY).unwrap()), (1 + i64::from(repeats), vec![]));

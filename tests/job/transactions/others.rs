@@ -100,7 +100,7 @@ fn make_due_does_not_wait_and_is_refused_unless_the_run_is_for_a_period() {
         }
         let outcome = running.run_transaction(&mut conn, |conn| {
             assert_eq!(invoices(&running, conn), 0, "this read takes the transaction's snapshot");
-            let made_due = running.make_due(&mut impatient(&database));
+            let made_due = running.make_due(&mut impatient(&database)).map(drop);
             if is_for_period {
                 return made_due;
             }

@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use clap::Args;
-use diesel_async::AsyncMysqlConnection;
 use diesel_named_lock::{
     LockName,
-    nonblocking::job::{JobRun, JobState, SingletonJob},
+    nonblocking::job::{JobRun, NotDueReason, SingletonJob},
 };
 use humantime::format_rfc3339_seconds;
 
@@ -99,28 +98,14 @@ impl JobOptions {
         Ok(Some(job))
     }
 
-    /// Determines whether the job has already succeeded, or is not due for another reason. `text` is the message that
-    /// describes the job's outcome. This method queries the job's status only if the exit status depends on the reason.
-    pub async fn not_due(
-        &self,
-        conn: &mut AsyncMysqlConnection,
-        job: &SingletonJob,
-        text: String,
-    ) -> Result<NotRun, Failure> {
-        if self.once_for.is_none() && self.done_exit_code.is_none() {
-            return Ok(NotRun::Skipped(text));
+    /// Returns the end of a run whose job is not due for `reason`. `text` is the message that says so.
+    pub fn not_due(&self, reason: NotDueReason, text: String) -> NotRun {
+        match reason {
+            NotDueReason::Succeeded => NotRun::Done(text),
+            // Later calls ask for the next period by themselves, but nobody may ask for this key again.
+            _ if self.once_for.is_some() => NotRun::NotDone(Failure::new(exit_status::NOT_ACQUIRED, text)),
+            _ => NotRun::Skipped(text),
         }
-        Ok(match job.status(conn).await?.map(|status| status.state) {
-            Some(JobState::Succeeded { .. }) => NotRun::Done(text),
-            _ if self.once_for.is_none() => NotRun::Skipped(text),
-            _ => {
-                let text = format!(
-                    "job `{}` has failed for this key, and --retry-backoff or --max-attempts allows no retry now",
-                    job.name()
-                );
-                NotRun::NotDone(Failure::new(exit_status::NOT_ACQUIRED, text))
-            }
-        })
     }
 }
 

@@ -21,8 +21,8 @@
 //!    whether a signal has stopped the command.
 //! 4. If the command was stopped, has crashed or has failed, the module `leftovers` ends the processes that the command
 //!    left running. The modules `descendants` and `processes` find those processes.
-//! 5. The module `attempt` records the result if the run is a job, and releases the lock. The watchdog ends this step if
-//!    it is stuck.
+//! 5. The module `attempt` records the result if the run is a job, and releases the lock. The watchdog ends this step
+//!    if it is stuck.
 
 mod attempt;
 mod command;

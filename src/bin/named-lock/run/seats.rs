@@ -27,9 +27,9 @@ const MAX_SEATS: u64 = 256;
 pub struct Seat(Vec<String>);
 
 impl Seat {
-    /// Makes the session the first waiter of the lock `busy`, or else takes a seat, without waiting. `busy` is `None` if
-    /// the run needs to wait for a table. If the result is `None`, the caller must disconnect, because the session may
-    /// hold a part of a seat. [`seat_count`] explains `was_overtaken`.
+    /// Makes the session the first waiter of the lock `busy`, or else takes a seat, without waiting. `busy` is `None`
+    /// if the run needs to wait for a table. If the result is `None`, the caller must disconnect, because the
+    /// session may hold a part of a seat. [`seat_count`] explains `was_overtaken`.
     pub async fn take(
         conn: &mut AsyncMysqlConnection,
         busy: Option<&LockName>,

@@ -3,8 +3,8 @@
 //! A run that may wait first *tries* its locks without waiting. Only if one is busy does the run take a seat (see the
 //! module `seats`), and request the locks again. So seats cost a run nothing if its lock is free.
 //!
-//! This module prepares the session, and leads through those steps. The module `seating` takes the seat, `work` acquires
-//! the locks and runs the command, and `conclusion` turns the result into an exit status or a reason to retry.
+//! This module prepares the session, and leads through those steps. The module `seating` takes the seat, `work`
+//! acquires the locks and runs the command, and `conclusion` turns the result into an exit status or a reason to retry.
 
 mod conclusion;
 mod seating;

@@ -83,11 +83,8 @@ impl Attempt<'_> {
             Err(error) => Err(error),
             Ok(outcome) => {
                 let text = format!("job `{}` has {outcome}", job.name());
-                let JobOutcome::NotDue { .. } = outcome else { return Err(NotRun::Skipped(text)) };
-                match self.options.job.not_due(conn, &job, text).await {
-                    Ok(not_run) => return Err(not_run),
-                    Err(failure) => Err(failure.into()),
-                }
+                let JobOutcome::NotDue { reason, .. } = outcome else { return Err(NotRun::Skipped(text)) };
+                return Err(self.options.job.not_due(reason, text));
             }
         })
     }
