@@ -107,8 +107,8 @@ fn an_option_file_never_weakens_the_tls_settings_of_the_url() {
 fn a_run_that_has_polled_without_encryption_encrypts_once_the_server_requires_that() {
     let Some(new) = TlsServer::start("signed.pem") else { return skip("a server with TLS") };
     connect_to(&new.server).batch_execute("ALTER USER app IDENTIFIED BY 'old'; GRANT SELECT ON test.* TO app").unwrap();
-    let old = Site::without_tls(1);
-    let (proxy, _application) = (Proxy::to(&old.server), old.connect_as_application());
+    let (old, _running) = Site::full_and_without_tls();
+    let proxy = Proxy::to(&old.server);
     let url = format!("{}?ssl_mode=preferred", url_of("app:old", proxy.url()));
     let mut run = Program::start(&mut tool_at(&url, &["run", "x", "-w", "1h", "--verbose", "true"]));
     run.stderr.wait_for("retrying");

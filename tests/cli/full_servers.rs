@@ -1,6 +1,7 @@
 //! Tests runs at a server or an account that has no free connection.
 
 use diesel::connection::SimpleConnection;
+use testkit::common::wait_until;
 
 use crate::{fixture::*, site::*};
 
@@ -60,15 +61,12 @@ fn a_run_fails_if_its_account_has_used_up_its_hourly_connections() {
 /// handshakes without a successful login.
 #[test]
 fn with_preferred_encryption_only_the_first_try_at_a_server_without_tls_abandons_a_handshake() {
-    let mut site = Site::without_tls(1);
-    let application = site.connect_as_application();
+    let (mut site, mut other) = Site::full_and_without_tls();
     let before = site.status("CONNECTIONS");
     let run = site.start("x -w 1h --verbose true");
     let tries = || run.stderr.to_string().matches("retrying").count() as i64;
     site.wait_for_logins(5);
-    // One connection has the abandoned handshake, and the last try may not have been reported yet.
-    let logins = site.status("CONNECTIONS") - before;
-    assert!(logins <= tries() + 2, "{logins} logins: {}", run.stderr);
-    drop(application);
+    wait_until("one login for each try, and one more", || site.status("CONNECTIONS") - before == tries() + 1);
+    other.close_input();
     assert_all_succeed([run]);
 }

@@ -43,11 +43,14 @@ impl Site {
         Self { root, url: url_of("app:old", server.tcp_url()), error_log, server }
     }
 
-    /// Starts a server that does not offer TLS, for runs that prefer to encrypt.
-    pub fn without_tls(for_account: u32) -> Self {
-        let mut site = Self::with_option(if is_mysql() { "--tls-version=" } else { "--skip-ssl" }, for_account);
+    /// Starts a server that does not offer TLS, for runs that prefer to encrypt. Also starts a run that keeps the
+    /// account's only connection until its input is closed.
+    pub fn full_and_without_tls() -> (Self, Program) {
+        let mut site = Self::with_option(if is_mysql() { "--tls-version=" } else { "--skip-ssl" }, 1);
         site.url += "?ssl_mode=preferred";
-        site
+        let running = site.start_script("other", "echo ready; cat");
+        running.stdout.wait_for("ready");
+        (site, running)
     }
 
     /// Starts a server with a single seat, and a run that takes that seat and waits for the lock `hung`.
