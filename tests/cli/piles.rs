@@ -21,11 +21,11 @@ fn waiting_runs_keep_one_connection_for_each_lock_and_at_most_a_quarter_of_the_s
         let names = ["a", "b", "c", "d", "e", "f"];
         names.iter().for_each(|name| site.hold(name));
         let runs: Vec<_> = names.repeat(3).iter().map(|name| site.start(&format!("{name} true"))).collect();
-        // The fifth seat is reserved for a run that has been overtaken.
-        let (polling, waiting) = (|| runs.iter().filter(|run| run.stderr.to_string().contains(NOTICE)).count(), 6 + 4);
+        // Two of the five seats are reserved for runs that have been overtaken.
+        let (polling, waiting) = (|| runs.iter().filter(|run| run.stderr.to_string().contains(NOTICE)).count(), 6 + 3);
         wait_until("the other runs to poll", || polling() >= runs.len() - waiting);
         wait_until("only the waiting runs to be connected", || site.sessions("TRUE") == waiting as i64);
-        drop([(); 9].map(|()| site.connect_as_application()));
+        drop([(); 10].map(|()| site.connect_as_application()));
         names.iter().for_each(|name| site.release(name));
         assert_all_succeed(runs);
     }
@@ -73,7 +73,7 @@ fn every_kind_of_run_waits_without_a_connection_and_names_the_holder_once() {
 fn beside_a_pile_a_free_lock_is_acquired_and_another_lock_can_still_be_waited_for() {
     let mut site = Site::allowing(151, 20);
     site.hold("hung");
-    let _pile: Vec<_> = (0..7).map(|_| site.queue("hung true")).collect();
+    let _pile: Vec<_> = (0..6).map(|_| site.queue("hung true")).collect();
     for options in ["-x", "--shared", "--permits=2", "--once-for=v1"] {
         let ran = site.start(&format!("free {options} echo ran")).finish();
         assert_eq!((ran.status, &*ran.stdout), (0, "ran\n"), "{ran:?}");
@@ -122,11 +122,11 @@ fn a_run_that_polls_gets_a_reserved_seat_once_its_lock_has_a_new_holder() {
     let mut application = site.connect_as_application();
     let next_holder = thread::spawn(move || (get_lock(&mut application, "x", 3600), application));
     wait_until("the application to wait", || site.sessions(IS_QUEUED) == 1);
-    let runs = [(); 6].map(|()| site.queue("x true"));
-    assert_eq!(site.seated(), 4);
+    let runs = [(); 5].map(|()| site.queue("x true"));
+    assert_eq!(site.seated(), 3);
     site.release("x");
     let holder = next_holder.join().unwrap();
-    wait_until("the last run to get a seat", || site.seated() == 5);
+    wait_until("the last run to get a seat", || site.seated() == 4);
     drop(holder);
     assert_all_succeed(runs);
 }

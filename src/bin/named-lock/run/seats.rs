@@ -64,11 +64,11 @@ pub fn is_seat(name: &str) -> bool {
 
 /// Returns how many seats a run may try if `limit` connections are allowed.
 ///
-/// An eighth of the seats is reserved for the runs that have seen their lock pass to another holder while they polled.
+/// A quarter of the seats is reserved for the runs that have seen their lock pass to another holder while they polled.
 /// Such a run would otherwise seldom get a seat, because a new run can take each free seat before the next poll.
 fn seat_count(limit: u64, was_overtaken: bool) -> u64 {
     let all = MAX_SEATS.min(limit / 4);
-    (if was_overtaken { all } else { all * 7 / 8 }).max(1)
+    (if was_overtaken { all } else { all * 3 / 4 }).max(1)
 }
 
 #[cfg(test)]
@@ -78,7 +78,7 @@ mod tests {
     #[test]
     fn there_is_at_least_one_seat_and_at_most_one_for_four_connections() {
         let counts = |limit| [false, true].map(|was_overtaken| seat_count(limit, was_overtaken));
-        let expected = [[1, 1], [1, 1], [1, 2], [4, 5], [32, 37], [224, 256]];
+        let expected = [[1, 1], [1, 1], [1, 2], [3, 5], [27, 37], [192, 256]];
         assert_eq!([1, 7, 8, 20, 151, 100_000].map(counts), expected);
     }
 }

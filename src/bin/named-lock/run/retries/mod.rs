@@ -114,19 +114,20 @@ impl<'a> Retries<'a> {
 
     fn after_full_server(&mut self, failure: Failure) -> Result<Duration, NotRun> {
         self.was_down = false;
-        let until_outage = BRIEFLY_FULL.saturating_sub(self.full_since.get_or_insert_with(Instant::now).elapsed());
-        let left = self.time_left().unwrap_or(until_outage);
-        if left.is_zero() {
+        let is_outage = self.full_since.get_or_insert_with(Instant::now).elapsed() >= BRIEFLY_FULL;
+        let left = self.time_left();
+        if left.map_or(is_outage, |left| left.is_zero()) {
             // Many runs may reach their timeout together, and fill the server with their last attempts. That is not an
             // outage, so report the busy lock.
-            return Err(match self.busy.take().filter(|_| !until_outage.is_zero()) {
+            return Err(match self.busy.take().filter(|_| !is_outage) {
                 Some(busy) => NotRun::timed_out(busy, self.options),
                 None => NotRun::Refused(failure),
             });
         }
         self.report_retry(&failure);
-        // Don't hurry at a full server, because the runs would take each free connection before the application can.
-        Ok(self.poll_pause(Duration::ZERO, (left / 4).clamp(FIRST_PAUSE, LONGEST_PAUSE)))
+        // Try several times before giving up. But don't hurry, because the runs would then take each free connection
+        // before the application can.
+        Ok(self.poll_pause(Duration::ZERO, (left.unwrap_or(BRIEFLY_FULL) / 4).clamp(FIRST_PAUSE, LONGEST_PAUSE)))
     }
 
     fn after_denial(&mut self, failure: Failure) -> Result<Duration, NotRun> {

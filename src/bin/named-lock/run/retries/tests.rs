@@ -162,8 +162,8 @@ proptest! {
         let tries = simulate(Settings::default(), [vec![NoSeat; polls], vec![Full; 100]].concat());
         let [first, .., last] = tries[polls..] else { panic!("{tries:?}") };
         prop_assert_eq!(last.decision, Err(UNAVAILABLE));
-        prop_assert!((10 * SECOND..=11 * SECOND).contains(&(last.at - first.at)), "{tries:?}");
-        prop_assert!((6..=20).contains(&(tries.len() - polls)), "{tries:?}");
+        prop_assert!((10 * SECOND..=13 * SECOND).contains(&(last.at - first.at)), "{tries:?}");
+        prop_assert!((5..=12).contains(&(tries.len() - polls)), "{tries:?}");
     }
 }
 
