@@ -1,7 +1,7 @@
 //! Tests runs at a server or an account that has no free connection.
 
 use diesel::connection::SimpleConnection;
-use testkit::common::wait_until;
+use testkit::{common::wait_until, manual::assert_short};
 
 use crate::{fixture::*, site::*};
 
@@ -46,7 +46,10 @@ fn nested_runs_end_if_the_outer_ones_have_all_connections() {
     // The first run that gives up frees a connection, so the others may succeed.
     let failed: Vec<_> = runs.iter_mut().map(|run| run.finish()).filter(|ended| ended.status != 0).collect();
     assert!(!failed.is_empty());
-    failed.iter().for_each(|ended| assert_failure(ended, 69, "max_user_connections"));
+    for ended in failed {
+        ["max_user_connections", "`inner`", "add -w"].iter().for_each(|part| assert_failure(&ended, 69, part));
+        assert_short(&ended.stderr);
+    }
 }
 
 #[test]

@@ -1,9 +1,9 @@
 //! Limits how many runs wait on the server, so that the runs behind a hung one can't use up its connections.
 //!
-//! A run needs a *seat* to wait in the server's queue. Seats are numbered named locks that all runs on a
-//! server share, and there is one for every four connections that the server allows. If the run's account has its own
-//! connection limit, the run also needs one of that account's seats. A run that gets no seat disconnects, and polls
-//! (see the module `retries`).
+//! A run needs a *seat* to wait in the server's queue. Seats are numbered named locks that all runs on a server share,
+//! and there is one for every four connections that the server allows. If the run's account has its own connection
+//! limit, the run also needs one of that account's seats. A run that gets no seat disconnects, and polls (see the
+//! module `retries`).
 //!
 //! The *first waiter* of each lock needs no seat. Standby workers keep their seats indefinitely, and polling never
 //! acquires a lock for which other sessions are always waiting, so a run that depended on a seat might never start.

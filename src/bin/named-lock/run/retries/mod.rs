@@ -116,7 +116,15 @@ impl<'a> Retries<'a> {
         self.was_down = false;
         let is_outage = self.full_since.get_or_insert_with(Instant::now).elapsed() >= BRIEFLY_FULL;
         let left = self.time_left();
-        if left.map_or(is_outage, |left| left.is_zero()) {
+        if left.is_none() && is_outage {
+            return Err(NotRun::Refused(Failure::unavailable(format!(
+                "{failure}; `{}` has not run, because that has lasted for {} seconds; raise the connection limit, or \
+                 add -w to wait longer",
+                self.options.name(),
+                BRIEFLY_FULL.as_secs()
+            ))));
+        }
+        if left == Some(Duration::ZERO) {
             // Many runs may reach their timeout together, and fill the server with their last attempts. That is not an
             // outage, so report the busy lock.
             return Err(match self.busy.take().filter(|_| !is_outage) {
