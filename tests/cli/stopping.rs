@@ -156,10 +156,13 @@ fn a_job_is_retried_after_a_signal_from_its_terminal_or_to_its_group_however_lon
     }
 }
 
-/// Starts a job whose script ignores SIGHUP, and waits until `named-lock` has had the chance to notice that.
-fn start_job_that_ignores_sighup(job: &Job) -> (Terminal, Program, Pid) {
-    let script = r#"trap '' HUP; trap 'echo "got $((++count))"' USR1; trap 'exit 0' USR2"#;
+/// Starts a job whose script ignores SIGHUP, and starts a step through `wrapper`. Waits until `named-lock` has had the
+/// chance to notice both. The job succeeds when it gets SIGUSR2.
+fn start_job_that_ignores_sighup(job: &Job, wrapper: &str) -> (Terminal, Program, Pid) {
+    let traps = r#"trap '' HUP; trap 'echo "got $((++count))"' USR1; trap 'kill $!; exit 0' USR2"#;
+    let script = &format!("{traps}; {wrapper} sh -c 'echo started; exec sleep 240' & :");
     let (terminal, program, group) = start_job(job, script);
+    program.stdout.wait_for("started");
     for count in 1..=2 {
         kill_process(group, Signal::USR1).unwrap();
         program.stdout.wait_for(&format!("got {count}"));
@@ -171,12 +174,23 @@ fn start_job_that_ignores_sighup(job: &Job) -> (Terminal, Program, Pid) {
 fn a_job_that_ignores_sighup_succeeds() {
     for hang_up in [kill_process_group, kill_process] {
         let job = Job::new();
-        let (_terminal, mut program, group) = start_job_that_ignores_sighup(&job);
+        let (_terminal, mut program, group) = start_job_that_ignores_sighup(&job, "");
         hang_up(group, Signal::HUP).unwrap();
         kill_process(group, Signal::USR2).unwrap();
         assert_eq!(program.status(), 0, "{}", program.stdout);
         job.assert_run("--once-per 36500d echo ran", 75, "");
     }
+}
+
+/// Some programs, such as Node.js, restore the default action of SIGHUP, and so die of it even under nohup(1).
+#[test]
+fn a_job_that_ignores_sighup_is_retried_if_one_of_its_steps_does_not() {
+    let job = Job::new();
+    let (_terminal, mut program, group) = start_job_that_ignores_sighup(&job, "env --default-signal=HUP");
+    kill_process_group(group, Signal::HUP).unwrap();
+    kill_process(group, Signal::USR2).unwrap();
+    assert_eq!(program.status(), 128 + 1, "{}", program.stdout);
+    job.assert_run("--once-per 36500d printenv NAMED_LOCK_ATTEMPT", 0, "2");
 }
 
 #[test]

@@ -15,6 +15,7 @@ use super::{
     command::{self, Variables},
     deliveries::Deliveries,
     descendants::Descendants,
+    hangup::HangupCheck,
     launcher::launcher,
     leftovers::Leftovers,
     options::{OnLoss, RunOptions},
@@ -65,7 +66,7 @@ pub async fn supervise(
         if let Some(status) = supervised.exit_status().await {
             return supervised.result(status);
         }
-        supervised.detect_ignored_hangup().await;
+        supervised.check_hangup().await;
         let wakeup = supervised.next_wakeup();
         tokio::select! {
             biased;
@@ -100,6 +101,7 @@ struct SupervisedCommand<'a> {
     ended: Option<(WaitStatus, Instant)>,
     leftovers: Leftovers,
     stop_requests: StopRequests,
+    hangup: HangupCheck,
     /// The last signal for which we have recorded the Unix sessions of the command's processes.
     sessions_recorded_for: Option<Signal>,
     /// Whether we have signalled all descendants, because the lock was lost or `--max-time` expired.
@@ -135,6 +137,7 @@ impl<'a> SupervisedCommand<'a> {
             is_aborted: false,
             ended: None,
             stop_requests: StopRequests::new(options.job.is_given()),
+            hangup: HangupCheck::new(options.job.is_given(), group),
             sessions_recorded_for: None,
             has_timed_out: false,
             time_out_at: options.max_time.and_then(|limit| Instant::now().checked_add(limit)),
@@ -258,27 +261,25 @@ impl<'a> SupervisedCommand<'a> {
         }
     }
 
-    /// Records that the command has begun to ignore SIGHUP.
-    ///
-    /// We can't just look when the signal arrives, because the command's handler may already have reacted by ignoring
-    /// further signals. For the same reason, the signals that the witness has received by now count as not ignored.
-    async fn detect_ignored_hangup(&mut self) {
-        if !self.stop_requests.ignores_hangup && self.ignores_hangup() == Some(true) {
+    /// Records whether the command ignores SIGHUP. The signals that the witness has received by now may have preceded a
+    /// change of that setting, so they count as not ignored.
+    async fn check_hangup(&mut self) {
+        let Some(is_ignored) = self.is_hangup_ignored() else { return };
+        if is_ignored && !self.stop_requests.ignores_hangup {
             self.catch_up().await;
-            self.stop_requests.ignores_hangup = true;
         }
+        self.stop_requests.ignores_hangup = is_ignored;
     }
 
-    /// Records that the command no longer ignores SIGHUP. Call this before recording a signal.
-    fn detect_handled_hangup(&mut self) {
-        if self.stop_requests.ignores_hangup && self.ignores_hangup() == Some(false) {
+    /// Records if the command has stopped ignoring SIGHUP since the last check. Call this before recording a signal.
+    fn recheck_hangup(&mut self) {
+        if self.stop_requests.ignores_hangup && self.is_hangup_ignored() == Some(false) {
             self.stop_requests.ignores_hangup = false;
         }
     }
 
-    /// Returns whether the command ignores SIGHUP now, or `None` if the command has been reaped or can't be looked up.
-    fn ignores_hangup(&self) -> Option<bool> {
-        Some(process(self.running_pid()?)?.ignores_hangup)
+    fn is_hangup_ignored(&mut self) -> Option<bool> {
+        self.hangup.is_ignored(self.running_pid()?, self.witness.pid())
     }
 
     /// Handles the signals that the witness has received, but has not reported yet.
@@ -292,7 +293,7 @@ impl<'a> SupervisedCommand<'a> {
             return;
         }
         self.catch_up().await;
-        self.detect_handled_hangup();
+        self.recheck_hangup();
         // A hangup concerns the whole group, although the kernel signals only the leader of the terminal's session.
         // After a hangup, the terminal's descriptors no longer count as a terminal.
         if matches!(event, Event::Terminate(Signal::HUP)) && self.terminal.as_ref().is_some_and(|it| !it.is_terminal())
@@ -332,7 +333,7 @@ impl<'a> SupervisedCommand<'a> {
     /// Handles a signal that was sent to the process group in which the command started.
     fn on_group_signal(&mut self, signal: Signal) {
         let Some(group) = self.group else { return };
-        self.detect_handled_hangup();
+        self.recheck_hangup();
         self.stop_requests.record_witnessed(signal);
         if !self.has_left_group() {
             self.deliveries.record(signal);
