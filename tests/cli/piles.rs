@@ -1,14 +1,14 @@
 //! Tests that runs which pile up behind a hung one leave the server's connections to the application, and all run in
 //! the end.
 
-use std::{fs, thread, time::Duration};
+use std::{fs, thread, time::Instant};
 
 use diesel::connection::SimpleConnection;
 use rustix::process::Signal;
 use tempfile::NamedTempFile;
 use testkit::{
     clusters,
-    common::{get_lock, wait_until},
+    common::{AMPLE_TIME, LONG_PATIENCE, get_lock, wait_at_most, wait_until},
     manual::assert_short,
 };
 
@@ -217,6 +217,13 @@ fn a_run_without_a_connection_fails_if_the_server_stays_down() {
     assert_eq!(run.status(), 69);
 }
 
+/// Freezes the server once only the seated run is connected, and returns the time.
+fn freeze_after_poll(site: &mut Site) -> Instant {
+    wait_until("the poll to end", || site.sessions("TRUE") == 1);
+    clusters::stop(&site.server);
+    Instant::now()
+}
+
 /// The server counts abandoned logins in `Aborted_connects`, and blocks a host after 100 of them in a row.
 #[test]
 fn a_frozen_server_ends_no_wait_and_finds_no_abandoned_login_afterwards() {
@@ -228,9 +235,16 @@ fn a_frozen_server_ends_no_wait_and_finds_no_abandoned_login_afterwards() {
     site.url += "?connect_timeout=1";
     let run = site.start("hung --verbose true");
     run.stderr.wait_for(NOTICE);
-    clusters::stop(&site.server);
     let failed_logins = || run.stderr.to_string().matches("no response").count();
-    testkit::common::wait_at_most(Duration::from_mins(2), "three logins to time out", || failed_logins() >= 3);
+    let mut frozen_at = freeze_after_poll(&mut site);
+    wait_at_most(LONG_PATIENCE, "three logins to time out", || {
+        // If the server has frozen during a poll after all, the run waits on that connection, and makes no login.
+        if failed_logins() == 0 && frozen_at.elapsed() > AMPLE_TIME {
+            clusters::resume(&site.server);
+            frozen_at = freeze_after_poll(&mut site);
+        }
+        failed_logins() >= 3
+    });
     clusters::resume(&site.server);
     site.release("hung");
     assert_all_succeed([seated, run]);
