@@ -35,6 +35,13 @@ fn a_name_is_escaped_in_each_output_but_exact_in_json() {
     assert!(json["locks"].as_array().unwrap().iter().any(|lock| lock["name"] == name), "{json}");
 }
 
+/// The output is so long that some of its characters are split between two reads of the pipe.
+#[test]
+fn a_commands_long_non_ascii_output_arrives_unchanged() {
+    let text = "锁".repeat(10_000);
+    assert!(finish(tool(&["run", &unique_name("output"), "printf", &text])).stdout == text);
+}
+
 #[test]
 fn top_escapes_the_name_of_a_user() {
     let (url, user) = (listing_server().url(), "t\u{202e}p");

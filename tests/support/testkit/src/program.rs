@@ -91,23 +91,24 @@ impl Drop for Program {
 
 /// The text that a program has written to one stream so far.
 pub struct Output {
-    text: Arc<Mutex<String>>,
+    /// The output is stored as bytes, because a character may be split between two reads.
+    bytes: Arc<Mutex<Vec<u8>>>,
     reader: JoinHandle<()>,
 }
 
 impl Output {
     /// Starts a thread that reads `source` to its end.
     fn of(mut source: impl Read + Send + 'static) -> Self {
-        let text = Arc::new(Mutex::new(String::new()));
-        let read = Arc::clone(&text);
+        let bytes = Arc::new(Mutex::new(Vec::new()));
+        let read = Arc::clone(&bytes);
         let reader = thread::spawn(move || {
             let mut buffer = [0; 1024];
             // Reading from a closed terminal returns an error instead of end-of-file, so both end the loop.
             while let Ok(count @ 1..) = source.read(&mut buffer) {
-                *read.lock().expect("no panic") += &String::from_utf8_lossy(&buffer[..count]);
+                read.lock().expect("no panic").extend_from_slice(&buffer[..count]);
             }
         });
-        Self { text, reader }
+        Self { bytes, reader }
     }
 
     fn has_ended(&self) -> bool {
@@ -122,6 +123,6 @@ impl Output {
 
 impl fmt::Display for Output {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text.lock().unwrap_or_else(PoisonError::into_inner))
+        f.write_str(&String::from_utf8_lossy(&self.bytes.lock().unwrap_or_else(PoisonError::into_inner)))
     }
 }
