@@ -89,10 +89,9 @@ impl SingletonJob {
 
     /// Decides which work the caller means. Returns the job with the schedule to record, and the result of the call.
     fn work_to_mark(&self, snapshot: &Snapshot, now: SystemTime) -> Result<(Self, MarkedDone), JobError> {
-        let may_have_periods = self.key.is_none() && self.policy.interval.is_none();
-        let last = if may_have_periods { snapshot.last_period() } else { self.relevant_row(snapshot) };
-        let recorded = last.and_then(Row::periods).filter(|_| may_have_periods);
-        let periods = self.policy.periods().or(recorded).filter(|_| may_have_periods);
+        let last = if self.may_have_periods() { snapshot.last_period() } else { self.relevant_row(snapshot) };
+        let recorded = last.and_then(Row::periods).filter(|_| self.may_have_periods());
+        let periods = self.periods_to_repair(last);
         // `run` is the stored run that the caller means, if any. Otherwise a new run is recorded, which starts `at`.
         let (run, at) = match self.named_period.map(|start| self.find_period(start, last, now)).transpose()? {
             Some(NamedPeriod::Recorded { row, .. }) => (Some(row), now),

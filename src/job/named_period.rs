@@ -5,7 +5,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use super::{error::JobError, row::Row, singleton::SingletonJob};
+use super::{error::JobError, period::Periods, row::Row, singleton::SingletonJob};
 
 #[derive(Clone, Copy)]
 pub(super) enum NamedPeriod<'a> {
@@ -16,6 +16,17 @@ pub(super) enum NamedPeriod<'a> {
 }
 
 impl SingletonJob {
+    /// Returns whether a repair may concern a period. A caller need not repeat the job's `once_per`, so only a key or
+    /// an interval rules that out.
+    pub(super) fn may_have_periods(&self) -> bool {
+        self.key.is_none() && self.policy.interval.is_none()
+    }
+
+    /// Returns the periods that a repair refers to. If the caller gives none, they are those of the `last` run.
+    pub(super) fn periods_to_repair(&self, last: Option<&Row>) -> Option<Periods> {
+        self.policy.periods().or(last.and_then(Row::periods)).filter(|_| self.may_have_periods())
+    }
+
     /// Finds the period that begins at `start`. `last` is the row of the job's last period.
     pub(super) fn find_period<'a>(
         &self,

@@ -55,8 +55,7 @@ impl SingletonJob {
     async fn try_to_waive<D: Driver<C>, C>(&self, conn: &mut C) -> Result<Option<MadeDue>, JobError> {
         let snapshot = self.committed_snapshot::<D, C>(conn).await?;
         let last = if self.named_period.is_some() { snapshot.last_period() } else { self.relevant_row(&snapshot) };
-        let may_have_periods = self.key.is_none() && self.policy.interval.is_none();
-        let periods = self.policy.periods().or(last.and_then(Row::periods)).filter(|_| may_have_periods);
+        let periods = self.periods_to_repair(last);
         let now = self.clock::<D, C>(conn, &snapshot).await?;
         let made_due = |changed| MadeDue {
             changed,
