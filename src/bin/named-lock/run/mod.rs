@@ -35,6 +35,7 @@ mod launcher;
 mod leftovers;
 mod options;
 mod outcome;
+mod probe;
 mod processes;
 mod retries;
 mod seats;

@@ -9,12 +9,8 @@ use diesel_named_lock::{
 };
 use tokio::time::{Instant, sleep};
 
-use crate::{
-    failure::Failure,
-    output::spawn_print_stderr,
-    server::{Address, ConnectError},
-    sql::disconnect,
-};
+use super::probe::query_holders;
+use crate::{failure::Failure, output::spawn_print_stderr, server::Address};
 
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
 const LONGEST_PAUSE: Duration = Duration::from_mins(1);
@@ -68,17 +64,6 @@ pub async fn report_no_seat(conn: &mut AsyncMysqlConnection, name: &LockName, lo
 fn describe(first: &SessionInfo, count: usize) -> String {
     let others = if count > 1 { &format!(", and by {} more", count - 1) } else { "" };
     format!("{}{others}", first.clone().without_values())
-}
-
-/// Queries the holders of `lock` on a new connection. The outer error is that of the login.
-pub async fn query_holders(
-    address: &Address,
-    lock: &NamedLock,
-) -> Result<Result<Vec<SessionInfo>, Failure>, ConnectError> {
-    let mut conn = address.connect_unless_denied(None).await?;
-    let holders = holders(&mut conn, lock).await.map_err(Failure::unavailable);
-    disconnect(conn).await;
-    Ok(holders)
 }
 
 fn seconds_since(start: Instant) -> humantime::FormattedDuration {

@@ -7,21 +7,17 @@
 
 use std::{future::pending, time::Duration};
 
-use diesel_named_lock::{
-    SessionInfo,
-    nonblocking::{NamedLock, operator::holders},
-};
+use diesel_named_lock::{SessionInfo, nonblocking::NamedLock};
 use tokio::{
     sync::watch,
     time::{Instant, sleep, timeout},
 };
 
-use super::{launcher::launcher, options::RunOptions, signals::Signals, sql, waiting};
+use super::{launcher::launcher, options::RunOptions, probe, signals::Signals};
 use crate::{
     exit_status,
     output::spawn_print_stderr,
     server::{Address, Cause, ConnectError, RESPONSE_LIMIT},
-    sql::disconnect,
 };
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(10);
@@ -107,7 +103,7 @@ impl Watchdog<'_> {
     async fn holder_blocked(&self, pause: Duration) {
         loop {
             sleep(pause).await;
-            match timeout(RESPONSE_LIMIT, waiting::query_holders(self.address, self.lock)).await {
+            match timeout(RESPONSE_LIMIT, probe::query_holders(self.address, self.lock)).await {
                 Ok(Ok(Ok(holders))) if holders.iter().any(is_blocked) => return,
                 // A refusal also shows that the server responds. The application's writes often fill a server during a
                 // backup, and the password may have changed during a long job.
@@ -126,7 +122,8 @@ impl Watchdog<'_> {
         let (mut failed, mut pause, mut was_denied) = (0, PROBE_INTERVAL, false);
         while failed < MAX_FAILED_PROBES {
             sleep(pause).await;
-            let probed = timeout(RESPONSE_LIMIT, self.is_waiter_gone()).await.ok();
+            let probed =
+                timeout(RESPONSE_LIMIT, probe::is_waiter_gone(self.address, self.lock, self.session)).await.ok();
             let denial =
                 probed.as_ref().and_then(|probed| probed.as_ref().err()).filter(|error| error.cause == Cause::Denied);
             if let Some(ConnectError { text, .. }) = denial.filter(|_| !was_denied) {
@@ -142,18 +139,6 @@ impl Watchdog<'_> {
             // leaves too many handshakes unfinished.
             pause = if is_gone.is_some() { PROBE_INTERVAL } else { LONGEST_PAUSE.min(pause * 2) };
         }
-    }
-
-    /// Returns `true` if the lock is free and our session is not waiting for it on the server. This can happen after a
-    /// failover, for example, when new connections reach a different server than the waiting connection did.
-    async fn is_waiter_gone(&self) -> Result<bool, ConnectError> {
-        let mut conn = self.address.connect_unless_denied(None).await?;
-        // Also require that the lock is free, because the process list alone is unreliable behind a proxy. Until we
-        // request a lock, a proxy may move us to another session, so `self.session` may be out of date.
-        let is_free = holders(&mut conn, self.lock).await.is_ok_and(|holders| holders.is_empty());
-        let is_gone = is_free && sql::is_executing(&mut conn, self.session).await == Ok(false);
-        disconnect(conn).await;
-        Ok(is_gone)
     }
 }
 
