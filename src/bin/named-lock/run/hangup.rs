@@ -5,7 +5,7 @@
 
 use rustix::process::{Pid, getpid};
 
-use super::{descendants::Descendants, processes::process};
+use super::processes::{children, process};
 
 pub struct HangupCheck {
     /// The process group whose members are checked in addition to the command, if any.
@@ -18,8 +18,8 @@ pub struct HangupCheck {
 impl HangupCheck {
     /// `group` is the process group in which the command starts.
     pub fn new(is_job: bool, group: Option<i32>) -> Self {
-        // Listing the steps is slow. Only a job needs that, so that a lost step is not recorded as a success. If this
-        // process ignores the signal too, it never learns of one.
+        // Only a job needs a check of its steps, so that a lost step is not recorded as a success. If this process
+        // ignores the signal too, it never learns of one.
         let may_get_signal = || process(getpid()).is_some_and(|own| !own.ignores_hangup);
         Self { group: group.filter(|_| is_job && may_get_signal()), has_exposed_step: false }
     }
@@ -29,9 +29,18 @@ impl HangupCheck {
         if self.has_exposed_step || !process(command)?.ignores_hangup {
             return Some(false);
         }
-        if let Some(group) = self.group {
-            let mut steps = Descendants::except(Vec::from_iter(witness)).find(&[]).into_iter().filter_map(process);
-            self.has_exposed_step = steps.any(|step| step.group == group && !step.ignores_hangup);
+        let Some(group) = self.group else { return Some(true) };
+        let mut steps = children(getpid());
+        // The command is our child, so its absence shows that the kernel does not list children.
+        if !steps.contains(&command) {
+            return Some(false);
+        }
+        steps.retain(|&step| Some(step) != witness);
+        while !self.has_exposed_step
+            && let Some(step) = steps.pop()
+        {
+            self.has_exposed_step = process(step).is_some_and(|step| step.group == group && !step.ignores_hangup);
+            steps.extend(children(step));
         }
         Some(!self.has_exposed_step)
     }

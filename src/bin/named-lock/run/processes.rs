@@ -57,6 +57,14 @@ pub fn process(pid: Pid) -> Option<Process> {
     has_own_proc().then(|| from_stat(Path::new(&format!("/proc/{pid}"))))?
 }
 
+/// Returns the children of `parent`. This is much faster than [`processes`] on a host with many processes, but may miss
+/// a child while another one is being reaped. The list is empty if `/proc` lacks the files `children`.
+pub fn children(parent: Pid) -> Vec<Pid> {
+    let threads = fs::read_dir(format!("/proc/{parent}/task")).into_iter().flatten().flatten();
+    let lists: String = threads.filter_map(|thread| fs::read_to_string(thread.path().join("children")).ok()).collect();
+    lists.split_whitespace().filter_map(|pid| Pid::from_raw(pid.parse().ok()?)).collect()
+}
+
 /// Returns whether `pid` is a descendant of `ancestor`. Returns `false` once `pid` has been reaped, and on systems
 /// other than Linux.
 pub fn descends_from(pid: Pid, ancestor: Pid) -> bool {
