@@ -38,6 +38,23 @@ fn wait_until_asleep(pid: Pid) {
     });
 }
 
+/// Returns `root` and all of its descendants, parents first.
+pub fn tree(root: Pid) -> Vec<Pid> {
+    let children = fs::read_to_string(format!("/proc/{root}/task/{root}/children")).unwrap_or_default();
+    let children = children.split_whitespace().filter_map(|child| Pid::from_raw(child.parse().ok()?));
+    [root].into_iter().chain(children.flat_map(tree)).collect()
+}
+
+/// Waits until each supervisor below `root` has finished starting its command. Call this once the command has printed
+/// something.
+///
+/// On a busy machine, the command may get that far before its supervisor is scheduled again. The supervisor then can't
+/// tell whether a signal to the process group has preceded the command's fork, so it forwards that signal too.
+pub fn wait_until_started(root: Pid) {
+    let name = |pid: &Pid| fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
+    tree(root).into_iter().filter(|pid| name(pid) == "lock-supervisor\n").for_each(wait_until_asleep);
+}
+
 /// Waits until the supervisor has handled a signal that was sent to the launcher. The signal first wakes the launcher,
 /// which then wakes the supervisor.
 fn wait_until_handled(launcher: Pid, supervisor: Pid) {

@@ -6,7 +6,7 @@ use rustix::process::{Pid, Signal, getsid, kill_process, kill_process_group};
 use testkit::{common::*, program::Program};
 
 use crate::{
-    descendants::{is_running, pid},
+    descendants::{is_running, pid, tree, wait_until_started},
     fixture::*,
     terminal::Terminal,
 };
@@ -23,6 +23,7 @@ impl Run {
         let line = format!("echo \"launcher=$$;\"; exec setsid {wrapper} named-lock run $0 {arguments}");
         let program = Program::start(shell(&line).arg(unique_name("group")));
         let [launcher, _] = ["launcher", "command"].map(|label| pid(&program, label));
+        wait_until_started(launcher);
         Self { program, launcher }
     }
 
@@ -40,13 +41,6 @@ impl Run {
         wait_until("the marker", || self.count("got VTALRM") > markers);
         assert_eq!(self.count(&report), times, "{}", self.program.stdout);
     }
-}
-
-/// Returns `root` and all of its descendants, parents first.
-fn tree(root: Pid) -> Vec<Pid> {
-    let children = fs::read_to_string(format!("/proc/{root}/task/{root}/children")).unwrap();
-    let children = children.split_whitespace().filter_map(|child| Pid::from_raw(child.parse().ok()?));
-    [root].into_iter().chain(children.flat_map(tree)).collect()
 }
 
 #[test]
@@ -72,6 +66,7 @@ fn ctrl_c_arrives_once() {
         let (mut terminal, program) = Terminal::start(&tool(&["run", &unique_name("typed"), wrapper, "./listener"]));
         pid(&program, "command");
         let run = Run { program, launcher: terminal.foreground_group() };
+        wait_until_started(run.launcher);
         for times in 1..=3 {
             terminal.type_in("\x03");
             run.assert_received(run.launcher, "INT", times);

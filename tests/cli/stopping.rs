@@ -5,7 +5,7 @@ use rustix::process::{Pid, Signal, kill_process, kill_process_group, test_kill_p
 use testkit::{common::*, program::Program};
 
 use crate::{
-    descendants::{assert_still_held, is_running, pid},
+    descendants::{assert_still_held, is_running, pid, wait_until_started},
     fixture::*,
     run_as_job::Job,
     terminal::Terminal,
@@ -106,6 +106,7 @@ fn start_job_with(job: &Job, wrapper: &str, script: &str) -> (Terminal, Program,
         Terminal::start(command.arg(format!("{script}; echo ready; until read -t 0.05; do :; done")));
     program.stdout.wait_for("ready");
     let group = terminal.foreground_group();
+    wait_until_started(group);
     (terminal, program, group)
 }
 
