@@ -157,50 +157,32 @@ fn a_job_is_retried_after_a_signal_from_its_terminal_or_to_its_group_however_lon
     }
 }
 
-/// Starts a job whose script ignores SIGHUP, and starts a step through `wrapper`. Waits until `named-lock` has had the
-/// chance to notice both. The job succeeds when it gets SIGUSR2.
-fn start_job_that_ignores_sighup(job: &Job, wrapper: &str) -> (Terminal, Program, Pid) {
-    let traps = r#"trap '' HUP; trap 'echo "got $((++count))"' USR1; trap 'kill $!; exit 0' USR2"#;
-    let script = &format!("{traps}; {wrapper} sh -c 'echo started; exec sleep 240' & :");
-    let (terminal, program, group) = start_job(job, script);
-    program.stdout.wait_for("started");
-    for count in 1..=2 {
-        kill_process(group, Signal::USR1).unwrap();
-        program.stdout.wait_for(&format!("got {count}"));
-    }
-    (terminal, program, group)
-}
-
+/// A logout ends the first program of a pipeline, so the job sees the end of its input, and exits with 0 too early.
 #[test]
-fn a_job_that_ignores_sighup_succeeds() {
-    for hang_up in [kill_process_group, kill_process] {
-        let job = Job::new();
-        let (_terminal, mut program, group) = start_job_that_ignores_sighup(&job, "");
-        hang_up(group, Signal::HUP).unwrap();
-        kill_process(group, Signal::USR2).unwrap();
-        assert_eq!(program.status(), 0, "{}", program.stdout);
-        job.assert_run("--once-per 36500d echo ran", 75, "");
-    }
-}
-
-/// Some programs, such as Node.js, restore the default action of SIGHUP, and so die of it even under nohup(1).
-#[test]
-fn a_job_that_ignores_sighup_is_retried_if_one_of_its_steps_does_not() {
+fn a_job_that_ignores_sighup_is_retried_after_a_logout_has_cut_its_input_short() {
     let job = Job::new();
-    let (_terminal, mut program, group) = start_job_that_ignores_sighup(&job, "env --default-signal=HUP");
+    let run = r#"named-lock run $0 --once-for k nohup sh -c 'sleep 0.5; echo "command=$$;"; exec cat'"#;
+    let line = format!(r#"echo "group=$$;"; trap : HUP; sleep 240 | {run}"#);
+    let mut command = shell(r#"exec setsid bash -c "$1" "$0""#);
+    let mut program = Program::start(command.args([&job.0.name, &line]).env("DATABASE_URL", &job.0.url));
+    let [group, _] = ["group", "command"].map(|label| pid(&program, label));
     kill_process_group(group, Signal::HUP).unwrap();
-    kill_process(group, Signal::USR2).unwrap();
-    assert_eq!(program.status(), 128 + 1, "{}", program.stdout);
-    job.assert_run("--once-per 36500d printenv NAMED_LOCK_ATTEMPT", 0, "2");
+    assert_eq!(program.status(), 128 + 1, "{}", program.stderr);
+    job.assert_run("--once-for k printenv NAMED_LOCK_ATTEMPT", 0, "2");
 }
 
 #[test]
-fn a_job_that_begins_to_ignore_sighup_in_its_handler_is_retried() {
+fn a_job_survives_a_logout_if_its_whole_line_is_under_nohup() {
     let job = Job::new();
-    let (_terminal, mut program, group) = start_job(&job, r#"trap 'trap "" HUP; sleep 2; exit 0' HUP"#);
+    let run = r#"named-lock run $0 --once-for k sh -c 'echo "command=$$;"; exec cat'"#;
+    let line = format!(r#"echo "group=$$;"; (cat; echo last row) | {run}"#);
+    let mut command = shell(r#"exec setsid nohup sh -c "$1" "$0""#);
+    let mut program = Program::start(command.args([&job.0.name, &line]).env("DATABASE_URL", &job.0.url));
+    let [group, _] = ["group", "command"].map(|label| pid(&program, label));
     kill_process_group(group, Signal::HUP).unwrap();
-    assert_eq!(program.status(), 128 + 1, "{}", program.stdout);
-    job.assert_run("--once-per 36500d printenv NAMED_LOCK_ATTEMPT", 0, "2");
+    let ended = program.finish();
+    assert!(ended.status == 0 && ended.stdout.ends_with("last row\n"), "{ended:?}");
+    job.assert_run("--once-for k echo ran", 75, "");
 }
 
 /// The kernel sends SIGHUP only to the leader of the terminal's session. That is `named-lock` here, and under `ssh -t`.

@@ -18,7 +18,7 @@
 //! 3. The module `supervise` starts the command, enforces `--max-time`, and forwards the signals that the module
 //!    `deliveries` selects. Meanwhile, the module `heartbeat` periodically confirms that the session still holds the
 //!    lock. If the lock is lost, `supervise` reacts as `--on-loss` specifies. The module `stop_requests` decides
-//!    whether a signal has stopped the command, and `hangup` finds out whether the command ignores SIGHUP.
+//!    whether a signal has stopped the command.
 //! 4. If the command was stopped, has crashed or has failed, the module `leftovers` ends the processes that the command
 //!    left running. The modules `descendants` and `processes` find those processes.
 //! 5. The module `attempt` records the result if the run is a job, and releases the lock. The watchdog ends this step
@@ -28,7 +28,6 @@ mod attempt;
 mod command;
 mod deliveries;
 mod descendants;
-mod hangup;
 mod heartbeat;
 mod job;
 mod launcher;

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use rustix::process::{Pid, Signal};
+use rustix::process::Pid;
 
 /// The unit of the times in `/proc/PID/stat`.
 const TICK_MILLIS: u64 = 10;
@@ -28,8 +28,6 @@ pub struct Process {
     pub processor_time: Duration,
     /// The system's [`uptime`] when the process started. Always zero on systems other than Linux.
     pub started: Duration,
-    /// Whether the process ignores SIGHUP, as it does under nohup(1). Always false on systems other than Linux.
-    pub ignores_hangup: bool,
 }
 
 impl Process {
@@ -43,7 +41,6 @@ impl Process {
             is_busy: false,
             processor_time: Duration::ZERO,
             started: Duration::ZERO,
-            ignores_hangup: false,
         })
     }
 }
@@ -55,14 +52,6 @@ pub fn processes() -> Vec<Process> {
 /// Looks up one process. Returns `None` if it does not exist, and on systems other than Linux.
 pub fn process(pid: Pid) -> Option<Process> {
     has_own_proc().then(|| from_stat(Path::new(&format!("/proc/{pid}"))))?
-}
-
-/// Returns the children of `parent`. This is much faster than [`processes`] on a host with many processes, but may miss
-/// a child while another one is being reaped. The list is empty if `/proc` lacks the files `children`.
-pub fn children(parent: Pid) -> Vec<Pid> {
-    let threads = fs::read_dir(format!("/proc/{parent}/task")).into_iter().flatten().flatten();
-    let lists: String = threads.filter_map(|thread| fs::read_to_string(thread.path().join("children")).ok()).collect();
-    lists.split_whitespace().filter_map(|pid| Pid::from_raw(pid.parse().ok()?)).collect()
 }
 
 /// Returns whether `pid` is a descendant of `ancestor`. Returns `false` once `pid` has been reaped, and on systems
@@ -110,7 +99,6 @@ fn from_stat(folder: &Path) -> Option<Process> {
         session: field(6)?.parse().ok()?,
         processor_time: time(14)? + time(15)?,
         started: time(22)?,
-        ignores_hangup: field(33)?.parse::<u64>().ok()? >> (Signal::HUP.as_raw() - 1) & 1 == 1,
         ..Process::parse(stat.split(' ').next()?, field(4)?)?
     })
 }

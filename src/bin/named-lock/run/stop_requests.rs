@@ -3,6 +3,9 @@
 //! The witness reports a signal to the process group at once, but does not know who sent it. The launcher knows the
 //! sender, but its report may arrive after the command has ended. So the witness's report is *pending* until the
 //! launcher has reported the same signal.
+//!
+//! A signal counts even if the command ignores it, as under nohup(1). A logout also ends the command's terminal and the
+//! rest of its pipeline, so the command may reach the end of its input early, and exit with 0.
 
 use std::time::Duration;
 
@@ -24,8 +27,6 @@ const SURVIVAL_TIME: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub struct StopRequests {
     is_job: bool,
-    /// Whether the command ignores SIGHUP, which is then not a request to stop.
-    pub ignores_hangup: bool,
     pending: Vec<(Signal, Instant)>,
     /// The last signal that counts as a request to stop, however the command reacts.
     certain: Option<Signal>,
@@ -42,7 +43,7 @@ impl StopRequests {
 
     /// Records a signal that the witness has received.
     pub fn record_witnessed(&mut self, signal: Signal) {
-        if !matches!(Event::from_group(signal), Event::Forward(_)) && !self.is_ignored(signal) {
+        if !matches!(Event::from_group(signal), Event::Forward(_)) {
             self.pending.push((signal, Instant::now()));
         }
     }
@@ -51,22 +52,13 @@ impl StopRequests {
     pub fn record(&mut self, event: Event) -> Event {
         let event = match event {
             // The launcher reports Ctrl-\ in the same way as Ctrl-C.
-            Event::KeyboardInterrupt(_) if self.is_pending(Signal::QUIT) => Event::KeyboardInterrupt(Signal::QUIT),
-            Event::Terminate(signal) if self.is_ignored(signal) && !self.is_pending(signal) => Event::Forward(signal),
+            Event::KeyboardInterrupt(_) if self.pending.iter().any(|(signal, _)| *signal == Signal::QUIT) => {
+                Event::KeyboardInterrupt(Signal::QUIT)
+            }
             event => event,
         };
         self.record_at(event, Instant::now());
         event
-    }
-
-    /// Only SIGHUP can count as ignored. A process that ignores SIGINT or SIGQUIT often does so to let the signal stop
-    /// its child, as in system(3).
-    fn is_ignored(&self, signal: Signal) -> bool {
-        signal == Signal::HUP && self.ignores_hangup
-    }
-
-    fn is_pending(&self, signal: Signal) -> bool {
-        self.pending.iter().any(|(pending, _)| *pending == signal)
     }
 
     /// Returns whether a signal is still pending.
@@ -150,18 +142,6 @@ mod tests {
                 requests.record(report);
                 assert_eq!(stop_of_late_success(&requests), is_job.then_some(signal));
             }
-        }
-    }
-
-    #[test]
-    fn sighup_stops_a_job_unless_the_job_ignored_it_when_it_arrived() {
-        for was_ignored in [false, true] {
-            let mut requests = StopRequests { ignores_hangup: was_ignored, ..StopRequests::new(true) };
-            requests.record_witnessed(Signal::HUP);
-            requests.ignores_hangup = true;
-            requests.record(Event::Terminate(Signal::HUP));
-            assert!(!requests.awaits_launcher());
-            assert_eq!(requests.stopped_by(true, Instant::now()), (!was_ignored).then_some(Signal::HUP));
         }
     }
 

@@ -15,7 +15,6 @@ use super::{
     command::{self, Variables},
     deliveries::Deliveries,
     descendants::Descendants,
-    hangup::HangupCheck,
     launcher::launcher,
     leftovers::Leftovers,
     options::{OnLoss, RunOptions},
@@ -29,10 +28,6 @@ use crate::{exit_status, failure::Failure, output::spawn_print_stderr};
 /// The interval at which we check for ended child processes even without a SIGCHLD. That signal may never arrive,
 /// because this process may have inherited a signal mask that blocks it.
 const POLL: Duration = Duration::from_millis(250);
-
-/// The interval begins at this value and grows with the command's age, because a command that ignores SIGHUP usually
-/// arranges that as it starts.
-const FIRST_POLL: Duration = Duration::from_millis(5);
 
 /// How long we wait for the launcher process to report a signal if there is no witness. A signal to the process group
 /// may end the command before that report reaches us.
@@ -66,7 +61,6 @@ pub async fn supervise(
         if let Some(status) = supervised.exit_status().await {
             return supervised.result(status);
         }
-        supervised.check_hangup().await;
         let wakeup = supervised.next_wakeup();
         tokio::select! {
             biased;
@@ -86,7 +80,6 @@ pub async fn supervise(
 struct SupervisedCommand<'a> {
     options: &'a RunOptions,
     command: Pid,
-    started: Instant,
     /// The process group in which the command and the witness start, or `None` if the system does not reveal it.
     group: Option<i32>,
     /// The terminal that the run was started on, if any.
@@ -101,7 +94,6 @@ struct SupervisedCommand<'a> {
     ended: Option<(WaitStatus, Instant)>,
     leftovers: Leftovers,
     stop_requests: StopRequests,
-    hangup: HangupCheck,
     /// The last signal for which we have recorded the Unix sessions of the command's processes.
     sessions_recorded_for: Option<Signal>,
     /// Whether we have signalled all descendants, because the lock was lost or `--max-time` expired.
@@ -125,7 +117,6 @@ impl<'a> SupervisedCommand<'a> {
         Ok(Self {
             options,
             command,
-            started: Instant::now(),
             is_witnessed: group.and(witness.pid()).is_some(),
             witness,
             group,
@@ -137,7 +128,6 @@ impl<'a> SupervisedCommand<'a> {
             is_aborted: false,
             ended: None,
             stop_requests: StopRequests::new(options.job.is_given()),
-            hangup: HangupCheck::new(options.job.is_given(), group),
             sessions_recorded_for: None,
             has_timed_out: false,
             time_out_at: options.max_time.and_then(|limit| Instant::now().checked_add(limit)),
@@ -261,39 +251,12 @@ impl<'a> SupervisedCommand<'a> {
         }
     }
 
-    /// Records whether the command ignores SIGHUP. The signals that the witness has received by now may have preceded a
-    /// change of that setting, so they count as not ignored.
-    async fn check_hangup(&mut self) {
-        let Some(is_ignored) = self.is_hangup_ignored() else { return };
-        if is_ignored && !self.stop_requests.ignores_hangup {
-            self.catch_up().await;
-        }
-        self.stop_requests.ignores_hangup = is_ignored;
-    }
-
-    /// Records if the command has stopped ignoring SIGHUP since the last check. Call this before recording a signal.
-    fn recheck_hangup(&mut self) {
-        if self.stop_requests.ignores_hangup && self.is_hangup_ignored() == Some(false) {
-            self.stop_requests.ignores_hangup = false;
-        }
-    }
-
-    fn is_hangup_ignored(&mut self) -> Option<bool> {
-        self.hangup.is_ignored(self.running_pid()?, self.witness.pid())
-    }
-
-    /// Handles the signals that the witness has received, but has not reported yet.
-    async fn catch_up(&mut self) {
-        self.witness.catch_up().await.into_iter().for_each(|signal| self.on_group_signal(signal));
-    }
-
     /// Handles a signal that this process has received, and forwards it unless the command has received it too.
     async fn on_signal(&mut self, event: Event, route: Route) {
         if matches!(event, Event::Child) {
             return;
         }
-        self.catch_up().await;
-        self.recheck_hangup();
+        self.witness.catch_up().await.into_iter().for_each(|signal| self.on_group_signal(signal));
         // A hangup concerns the whole group, although the kernel signals only the leader of the terminal's session.
         // After a hangup, the terminal's descriptors no longer count as a terminal.
         if matches!(event, Event::Terminate(Signal::HUP)) && self.terminal.as_ref().is_some_and(|it| !it.is_terminal())
@@ -333,7 +296,6 @@ impl<'a> SupervisedCommand<'a> {
     /// Handles a signal that was sent to the process group in which the command started.
     fn on_group_signal(&mut self, signal: Signal) {
         let Some(group) = self.group else { return };
-        self.recheck_hangup();
         self.stop_requests.record_witnessed(signal);
         if !self.has_left_group() {
             self.deliveries.record(signal);
@@ -379,8 +341,7 @@ impl<'a> SupervisedCommand<'a> {
     }
 
     fn next_wakeup(&self) -> Instant {
-        let poll = Instant::now() + (self.started.elapsed() / 2).clamp(FIRST_POLL, POLL);
-        [self.time_out_at, self.kill_at].into_iter().flatten().fold(poll, Instant::min)
+        [self.time_out_at, self.kill_at].into_iter().flatten().fold(Instant::now() + POLL, Instant::min)
     }
 
     fn on_timers(&mut self) {
