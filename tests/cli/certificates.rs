@@ -6,7 +6,7 @@ use diesel::{connection::SimpleConnection, prelude::*, sql_types::Text};
 use tempfile::TempDir;
 use test_server::{Product, Server};
 use testkit::{
-    common::skip,
+    common::{server, skip},
     program::{Finished, Program},
     proxy::Proxy,
 };
@@ -124,6 +124,30 @@ fn verify_ca_connects_without_a_failed_handshake() {
     assert_eq!(server.log_in("ssl_mode=verify_ca&ssl_ca=ca.pem", "").status, 0);
     assert_eq!(server.failed_handshakes(), before);
     assert_failure(&server.log_in("ssl_mode=verify_ca&ssl_ca=other.pem", ""), 69, "UnknownIssuer");
+}
+
+#[test]
+fn a_missing_tls_file_is_reported_before_any_handshake() {
+    let Some(server) = TlsServer::start("signed.pem") else { return skip("a server with TLS") };
+    let before = server.failed_handshakes();
+    for query in ["ssl_ca=gone.pem", "ssl_cert=gone.pem&ssl_key=key.pem", "ssl_cert=signed.pem&ssl_key=gone.pem"] {
+        let refused = server.log_in(query, "");
+        assert_eq!(server.failed_handshakes(), before);
+        assert_failure(&refused, 64, "gone.pem: No such file");
+    }
+}
+
+#[test]
+fn a_tls_file_that_the_connection_does_not_use_may_be_missing() {
+    let parameters = [
+        (server().url(), "&"),
+        (server().tcp_url(), "?ssl_mode=disabled&"),
+        (server().tcp_url(), "?ssl_mode=preferred&"),
+    ];
+    for (url, parameters) in parameters {
+        let ended = finish(tool_at(&format!("{url}{parameters}ssl_ca=gone.pem"), &["holder", "x"]));
+        assert_eq!((ended.status, &*ended.stderr), (1, ""), "{parameters}");
+    }
 }
 
 #[test]

@@ -34,13 +34,13 @@ fn an_option_file_supplies_what_the_url_leaves_out() {
         let free = log_in(url, "--defaults-file", format!("[client]\n{options}"));
         assert_eq!(free.stdout, "`x` is free\n", "{options}: {}", free.stderr);
     }
-    for (options, message) in [
-        ("ssl-mode=VERIFY_IDENTITY", "no connection"),
-        ("ssl-verify-server-cert", "no connection"),
-        (r##"ssl-ca="/no\ssuch\\[file];\"#\d""##, r##"/no such\[file];"#\d: No such file"##),
+    for (options, status, message) in [
+        ("ssl-mode=VERIFY_IDENTITY", 69, "no connection"),
+        ("ssl-verify-server-cert", 69, "no connection"),
+        (r##"ssl-ca="/no\ssuch\\[file];\"#\d""##, 64, r##"/no such\[file];"#\d: No such file"##),
     ] {
         let refused = log_in(server().tcp_url(), "--defaults-file", format!("[client]\n{options}"));
-        assert_failure(&refused, 69, message);
+        assert_failure(&refused, status, message);
     }
 }
 

@@ -145,8 +145,7 @@ fn a_connection_is_never_less_secure_than_the_ssl_mode_of_the_url() {
             assert_one_message(&refused.stderr, "certificate");
         }
         let refused = holder(&any, "required&ssl_ca=/no/such/file");
-        assert_eq!(refused.status, 69, "{}", refused.stdout);
-        assert_one_message(&refused.stderr, "No such file");
+        assert_failure(&refused, 64, "No such file");
     } else {
         for mode in ["required", "verify_ca", "verify_identity"] {
             let refused = holder(&any, mode);
@@ -185,7 +184,7 @@ fn a_client_certificate_implies_encryption() {
     let holder = |url: &str, cert: &str, key: &str| {
         finish(tool_at(&format!("{url}?ssl_cert={cert}&ssl_key={key}"), &["holder", "x"]))
     };
-    assert_failure(&holder(server().tcp_url(), "/dev/null", "/no/key"), 69, "/no/key: No such file");
+    assert_failure(&holder(server().tcp_url(), "/dev/null", "/no/key"), 64, "/no/key: No such file");
     assert_eq!(holder(server().tcp_url(), "/dev/null", "/dev/null").status, 69);
     let Some(folder) = certificate_folder() else { return skip("MySQL's own certificates") };
     let url = url_of(&format!("{}:{ENCODED_PASSWORD}", account("REQUIRE X509")), server().tcp_url());

@@ -59,7 +59,7 @@ fn error_messages_and_help_never_show_the_password() {
         ("mysql://nobody:topsecret@127.0.0.1:1/a/b", 64),
         ("mysql://nobody:topsecret@127.0.0.1:1/test?wrong=1", 64),
         ("mysql://nobody:topsecret@127.0.0.1:1/test?ssl_mode=wrong", 64),
-        ("mysql://nobody:topsecret@127.0.0.1:1/test?ssl_ca=/no/such/file", 69),
+        ("mysql://nobody:topsecret@127.0.0.1:1/test?ssl_ca=/no/such/file", 64),
         ("postgres://nobody:topsecret@127.0.0.1:1/test", 64),
         ("nobody:topsecret", 64),
         // These passwords contain a special character that is not percent-encoded.

@@ -3,7 +3,6 @@
 use std::{
     error::Error,
     fmt::Display,
-    fs,
     future::poll_fn,
     hash::{BuildHasher, RandomState},
     io::ErrorKind,
@@ -137,15 +136,9 @@ impl Address {
     }
 
     async fn try_connect(&self, opts: &Opts) -> Result<AsyncMysqlConnection, ConnectError> {
-        let conn = retry_after_panic(opts, || self.log_in(opts)).await.map_err(|error| {
-            // If a certificate or key file is unreadable, report that file, because the driver's error does not name
-            // it.
-            let mut files = self.tls.files().filter(|_| opts.ssl_opts().is_some());
-            match files.find_map(|file| Some(format!("{file}: {}", fs::read(file).err()?))) {
-                Some(unreadable) => self.error(unreadable, Cause::Other),
-                None => self.error(explain(&error, opts, self.password_source.as_deref()), cause(&error)),
-            }
-        })?;
+        let conn = retry_after_panic(opts, || self.log_in(opts))
+            .await
+            .map_err(|error| self.error(explain(&error, opts, self.password_source.as_deref()), cause(&error)))?;
         self.passwords().plugin = Plugin::of(&conn);
         AsyncMysqlConnection::try_from(conn).await.map_err(|error| self.error(error, Cause::Down))
     }

@@ -176,14 +176,18 @@ pub fn nodes(given: &[String], credentials: &Credentials) -> Result<Vec<Node>, F
     Ok(nodes.map(|(name, address)| Node { name, address: address.with_password_override(password.clone()) }).collect())
 }
 
-/// Builds an address, and fails if Diesel would connect elsewhere.
+/// Builds an address and reads its TLS files. Fails if Diesel would connect elsewhere.
 fn address(url: Option<&Setting>, defaults: &ClientOptions) -> Result<Address, Failure> {
     let what = if url.is_some() { "URL" } else { "address" };
     let invalid = |why| Failure::usage(format!("the {what} of the server is not valid: {why}"));
-    let address = Address::new(url, defaults).map_err(invalid)?;
+    let mut address = Address::new(url, defaults).map_err(invalid)?;
     address.refuse_garbled(defaults)?;
-    if address.opts().ssl_opts().is_some() {
+    if let Some(tls) = address.opts().ssl_opts() {
         defaults.refuse_unsupported_tls()?;
+        let tls = address.tls.read_files(tls.clone()).map_err(|why| {
+            Failure::usage(format!("can't read a TLS file for the server at {}: {why}", address.display_name))
+        })?;
+        address.opts = address.opts.ssl_opts(tls);
     }
     if let (Some(Setting { source, .. }), Some(host)) = (url, &address.bypassed_host) {
         return Err(Failure::usage(format!(

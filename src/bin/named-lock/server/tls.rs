@@ -1,6 +1,6 @@
 //! Translates Diesel's TLS parameters, such as `ssl_mode` and `ssl_ca`, into the TLS options of mysql_async.
 
-use std::path::PathBuf;
+use std::fs;
 
 use mysql_async::{ClientIdentity, SslOpts};
 
@@ -55,24 +55,17 @@ impl Tls {
             Some(tls) if tls.accept_invalid_certs() => Some(Mode::Required),
             Some(tls) if tls.skip_domain_validation() => Some(Mode::VerifyCa),
             Some(_) => Some(Mode::VerifyIdentity),
-            None => self.files().next().map(|_| Mode::Required),
+            None => (self.ca.is_some() || self.cert.is_some() || self.key.is_some()).then_some(Mode::Required),
         }
     }
 
-    /// Returns the TLS options for the driver, or `None` for an unencrypted connection.
+    /// Returns the TLS options for the driver, or `None` for an unencrypted connection. [`Self::read_files`] completes
+    /// them.
     pub fn options(&self, url_ssl_opts: Option<&SslOpts>) -> Result<Option<SslOpts>, String> {
-        let mut tls = url_ssl_opts.cloned().unwrap_or_default();
-        if let Some(file) = &self.ca {
-            tls = tls.with_root_certs(vec![PathBuf::from(file).into()]).with_disable_built_in_roots(true);
+        if self.cert.is_some() != self.key.is_some() {
+            return Err("give both `ssl_cert` and `ssl_key`, or neither".to_owned());
         }
-        match (&self.cert, &self.key) {
-            (Some(cert), Some(key)) => {
-                let (cert, key) = (PathBuf::from(cert), PathBuf::from(key));
-                tls = tls.with_client_identity(Some(ClientIdentity::new(cert.into(), key.into())));
-            }
-            (None, None) => {}
-            _ => return Err("give both `ssl_cert` and `ssl_key`, or neither".to_owned()),
-        }
+        let tls = url_ssl_opts.cloned().unwrap_or_default();
         Ok(self.mode.and_then(|mode| match mode {
             Mode::Disabled => None,
             Mode::Required | Mode::VerifyCa if self.ca.is_some() => Some(without_name_check(tls)),
@@ -89,8 +82,18 @@ impl Tls {
         self.mode == Some(Mode::Preferred)
     }
 
-    pub fn files(&self) -> impl Iterator<Item = &String> {
-        [&self.ca, &self.cert, &self.key].into_iter().flatten()
+    /// Adds the content of the certificate and key files to `tls`. The driver would read them in the middle of its
+    /// handshake, and abandon that if a file is missing. Servers block a host after too many abandoned handshakes.
+    pub fn read_files(&self, mut tls: SslOpts) -> Result<SslOpts, String> {
+        let read = |file: &str| fs::read(file).map(Into::into).map_err(|error| format!("{file}: {error}"));
+        // `ssl_mode=preferred` does not check the server's certificate.
+        if let Some(ca) = self.ca.as_ref().filter(|_| !self.is_optional()) {
+            tls = tls.with_root_certs(vec![read(ca)?]).with_disable_built_in_roots(true);
+        }
+        if let (Some(cert), Some(key)) = (&self.cert, &self.key) {
+            tls = tls.with_client_identity(Some(ClientIdentity::new(read(cert)?, read(key)?)));
+        }
+        Ok(tls)
     }
 }
 
