@@ -137,13 +137,9 @@ pub fn init(database: &Database, options: &[&str]) {
 /// run's first try also holds the `turnstile` for a moment, so wait until the run has become its lock's first waiter.
 pub fn wait_for_first_in_line(turnstile: &str) -> u64 {
     let (name, mut conn) = (turnstile.rsplit_once(':').expect("a turnstile").0, connect());
-    let query = format!("SELECT CAST(IS_USED_LOCK({}) AS SIGNED) AS number", first_waiter_lock(name));
+    let query =
+        format!("SELECT CAST(IS_USED_LOCK(CONCAT('named-lock:seat:first:', CRC32('{name}'))) AS SIGNED) AS number");
     wait_for_some("a run to be first in line", || {
         number(&mut conn, &query).map(i64::cast_unsigned).filter(|&id| holder(turnstile) == Some(id))
     })
-}
-
-/// Returns an SQL expression for the name of the lock that the first run which waits for `name` holds.
-pub fn first_waiter_lock(name: &str) -> String {
-    format!("CONCAT('named-lock:seat:first:', CRC32('{name}'))")
 }

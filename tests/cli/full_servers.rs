@@ -1,7 +1,15 @@
 //! Tests runs at a server or an account that has no free connection.
 
-use diesel::connection::SimpleConnection;
-use testkit::{common::wait_until, manual::assert_short};
+use std::fs;
+
+use diesel::{connection::SimpleConnection, prelude::*};
+use rustix::process::{Pid, Resource, Rlimit, prlimit};
+use testkit::{
+    clusters,
+    common::{wait_for_some, wait_until},
+    manual::assert_short,
+    program::Program,
+};
 
 use crate::{fixture::*, site::*};
 
@@ -53,11 +61,41 @@ fn nested_runs_end_if_the_outer_ones_have_all_connections() {
 }
 
 #[test]
-fn a_run_fails_if_its_account_has_used_up_its_hourly_connections() {
+fn only_a_nested_run_gives_up_after_ten_seconds_and_another_one_says_why_it_waits() {
     let mut site = Site::allowing(151, 0);
-    site.root.batch_execute("ALTER USER app WITH MAX_CONNECTIONS_PER_HOUR 1; FLUSH PRIVILEGES").unwrap();
-    drop(site.connect_as_application());
-    assert_failure(&site.start("x true").finish(), 69, "max_connections_per_hour");
+    let allow = |count: u32| format!("ALTER USER app WITH MAX_CONNECTIONS_PER_HOUR {count}; FLUSH PRIVILEGES");
+    site.root.batch_execute(&allow(1)).unwrap();
+    let mut outer = site.start_script("outer", "echo ready; named-lock run inner true");
+    outer.stdout.wait_for("ready");
+    let mut other = site.start("x true");
+    assert_failure(&outer.finish(), 69, "max_connections_per_hour");
+    other.stderr.wait_for(NOTICE);
+    site.root.batch_execute(&allow(0)).unwrap();
+    let ended = other.finish();
+    ["`x`", "max_connections_per_hour", "10m"].iter().for_each(|part| assert_failure(&ended, 0, part));
+    assert_short(&ended.stderr);
+}
+
+/// The server gets error 1135 from a limit on its memory, because a limit on threads does not apply to root.
+#[test]
+fn a_server_that_cannot_create_a_thread_counts_as_full() {
+    let server = clusters::start(&["--thread-stack=1G", "--thread-cache-size=0"]);
+    let pid = Pid::from_raw(server.pid().unwrap().cast_signed());
+    let limit_memory =
+        |bytes: Option<u64>| prlimit(pid, Resource::As, Rlimit { current: bytes, maximum: None }).unwrap();
+    let status = fs::read_to_string(format!("/proc/{}/status", pid.unwrap())).unwrap();
+    let kibibytes = status.split_whitespace().skip_while(|word| *word != "VmSize:").nth(1).unwrap();
+    limit_memory(Some((kibibytes.parse::<u64>().unwrap() << 10) + (512 << 20)));
+    // Threads that have ended may have left their stacks for new ones, so keep opening sessions.
+    let mut sessions = Vec::new();
+    let run = wait_for_some("a run to be refused", || {
+        sessions.extend(MysqlConnection::establish(server.url()));
+        let run = Program::start(&mut tool_at(server.url(), &["run", "x", "-w", "1h", "--verbose", "true"]));
+        run.stderr.wait_for("\n");
+        run.stderr.to_string().contains("create a new thread").then_some(run)
+    });
+    limit_memory(None);
+    assert_all_succeed([run]);
 }
 
 /// The driver abandons its handshake if the server does not offer TLS, and a server blocks a host after 100 abandoned

@@ -8,32 +8,35 @@ use rustix::process::Signal;
 use tempfile::NamedTempFile;
 use testkit::{
     clusters,
-    common::{AMPLE_TIME, LONG_PATIENCE, get_lock, wait_at_most, wait_until},
+    common::{AMPLE_TIME, LONG_PATIENCE, get_lock, wait_at_most, wait_for_some, wait_until},
     manual::assert_short,
+    program::Program,
 };
 
 use crate::{fixture::*, site::*};
 
+/// If each lock's first waiter kept a connection too, these runs would use up all connections.
 #[test]
-fn waiting_runs_keep_one_connection_for_each_lock_and_at_most_a_quarter_of_the_server_or_the_account() {
-    for (for_server, for_account) in [(20, 0), (151, 20)] {
+fn waiting_runs_keep_at_most_a_third_of_the_connections_of_the_server_or_the_account() {
+    for (for_server, for_account) in [(12, 0), (151, 12)] {
         let mut site = Site::allowing(for_server, for_account);
-        let names = ["a", "b", "c", "d", "e", "f"];
-        names.iter().for_each(|name| site.hold(name));
-        let runs: Vec<_> = names.repeat(3).iter().map(|name| site.start(&format!("{name} true"))).collect();
-        // Two of the five seats are reserved for runs that have been overtaken.
-        let (polling, waiting) = (|| runs.iter().filter(|run| run.stderr.to_string().contains(NOTICE)).count(), 6 + 3);
-        wait_until("the other runs to poll", || polling() >= runs.len() - waiting);
-        wait_until("only the waiting runs to be connected", || site.sessions("TRUE") == waiting as i64);
-        drop([(); 10].map(|()| site.connect_as_application()));
-        names.iter().for_each(|name| site.release(name));
-        assert_all_succeed(runs);
+        let names = ["a", "b", "c", "d", "e"];
+        let mut holders = names.map(|name| site.start_holder(name));
+        let runs: Vec<_> = names.repeat(2).iter().map(|name| site.start(&format!("{name} true"))).collect();
+        wait_until("four runs to wait on the server", || site.sessions(IS_QUEUED) >= 4);
+        let polling = || runs.iter().filter(|run| run.stderr.to_string().contains(NOTICE)).count();
+        wait_until("the other runs to poll", || polling() >= runs.len() - 4);
+        wait_until("the runs that poll to disconnect", || site.sessions("TRUE") == 5 + 4);
+        drop([(); 2].map(|()| site.connect_as_application()));
+        holders.iter_mut().for_each(Program::close_input);
+        assert_all_succeed(holders.into_iter().chain(runs));
     }
 }
 
 #[test]
 fn every_kind_of_run_waits_without_a_connection_and_names_the_holder_once() {
-    let (mut site, seated) = Site::without_a_free_seat();
+    let mut site = Site::allowing(151, 0);
+    site.hold_seats(ALL_SEATS);
     // Each entry has the lock that is in the way, and the run's arguments.
     let kinds = [
         ("a", "a"),
@@ -47,26 +50,24 @@ fn every_kind_of_run_waits_without_a_connection_and_names_the_holder_once() {
         ("i", "i --once-for v1 --lock-per-key"),
         ("j:shared#1", "j --once-for v1"),
     ];
-    site.set_account_limit(7);
     site.hold("e:shared#64");
+    // The pauses of a run grow with its wait, so start all runs together, and don't wait for many polls.
     let runs = kinds.map(|(lock, arguments)| {
         site.hold(lock);
-        site.pose_as_first_waiter(&lock[..1]);
-        let run = site.start(&format!("{arguments} echo ran"));
-        run.stderr.wait_for("held by");
-        run
+        site.start(&format!("{arguments} echo ran"))
     });
-    site.wait_for_logins(20);
-    wait_until("only the seated run to be connected", || site.sessions("TRUE") == 1);
+    runs.iter().for_each(|run| run.stderr.wait_for("held by"));
+    site.wait_for_logins(2);
+    wait_until("all runs to be disconnected", || site.sessions("TRUE") == 0);
     let holder = format!("held by connection {}", testkit::common::id(&mut site.root));
     site.root.batch_execute("DO RELEASE_ALL_LOCKS()").unwrap();
     for mut run in runs {
+        run.status_within(LONG_PATIENCE);
         let ended = run.finish();
         assert_eq!((ended.status, &*ended.stdout), (0, "ran\n"), "{ended:?}");
         [NOTICE, &holder, " -n ", "connection limit"].iter().for_each(|part| assert_one_message(&ended.stderr, part));
         assert_short(&ended.stderr);
     }
-    assert_all_succeed([seated]);
 }
 
 #[test]
@@ -86,27 +87,40 @@ fn beside_a_pile_a_free_lock_is_acquired_and_another_lock_can_still_be_waited_fo
     assert_all_succeed([run]);
 }
 
-/// Standby workers wait for as long as their services are healthy, so they would keep their seats forever.
+/// Standby workers keep their seats for as long as their services are healthy. Polling never acquires a lock for which
+/// other sessions are always waiting, so a run needs a place in the server's queue.
 #[test]
-fn the_first_waiter_of_each_lock_needs_no_seat() {
-    let (mut site, _seated) = Site::without_a_free_seat();
-    site.set_account_limit(7);
+fn five_services_with_a_standby_each_leave_a_seat_for_another_run() {
+    let mut site = Site::allowing(151, 20);
+    let _services =
+        ["a", "b", "c", "d", "e"].map(|name| (site.start_holder(name), site.queue(&format!("{name} true"))));
+    for (held, name) in [("popular", "popular"), ("read:shared#1", "read")] {
+        wait_until("only the standbys to have seats", || site.seated() == 5 && site.sessions("TRUE") == 10);
+        site.hold(held);
+        let run = site.start(&format!("{name} true"));
+        wait_until("the run to wait on the server", || site.sessions(IS_QUEUED) == 6);
+        site.release(held);
+        assert_all_succeed([run]);
+    }
+}
+
+#[test]
+fn the_first_waiter_of_each_kind_of_lock_gets_a_reserved_seat() {
+    let mut site = Site::allowing(151, 0);
+    site.hold_seats(COMMON_SEATS);
     site.hold("service");
     site.hold("read:shared#1");
-    let _running = ["v1", "v2"].map(|key| {
-        let running = site.start(&format!("job --once-for {key} --lock-per-key -c echo\tready;cat"));
-        running.stdout.wait_for("ready");
-        running
-    });
+    let _running = ["v1", "v2"].map(|key| site.start_holder(&format!("job --once-for {key} --lock-per-key")));
     let waiters = ["service", "read", "job --once-for v1 --lock-per-key", "job --once-for v2 --lock-per-key"]
         .map(|arguments| site.queue(&format!("{arguments} true")));
     assert!(waiters.iter().all(|run| run.stderr.to_string().is_empty()));
-    assert_eq!((site.sessions(IS_QUEUED), site.seated()), (5, 1));
+    assert_eq!((site.sessions(IS_QUEUED), site.seated()), (4, i64::from(COMMON_SEATS) + 4));
 }
 
 #[test]
 fn keys_that_wait_for_the_lock_of_their_job_have_only_one_first_waiter() {
-    let (mut site, _seated) = Site::without_a_free_seat();
+    let mut site = Site::allowing(151, 0);
+    site.hold_seats(COMMON_SEATS);
     site.hold("job");
     let runs = ["v1", "v2"].map(|key| site.start(&format!("job --once-for {key} --lock-per-key true")));
     wait_until("a run to poll", || runs.iter().any(|run| run.stderr.to_string().contains(NOTICE)));
@@ -126,7 +140,7 @@ fn a_run_that_polls_gets_a_reserved_seat_once_its_lock_has_a_new_holder() {
     assert_eq!(site.seated(), 3);
     site.release("x");
     let holder = next_holder.join().unwrap();
-    wait_until("the last run to get a seat", || site.seated() == 4);
+    wait_until("the last two runs to get seats", || site.seated() == 5);
     drop(holder);
     assert_all_succeed(runs);
 }
@@ -139,7 +153,6 @@ fn a_run_frees_its_seat_when_its_command_starts_and_list_shows_no_seats() {
     assert!(listed.contains("hung") && !listed.contains("seat"), "{listed}");
     site.set_account_limit(20);
     site.hold("x");
-    site.pose_as_first_waiter("x");
     let run = site.queue("x sed -n 1q");
     assert_eq!(site.seated(), 2);
     site.release("x");
@@ -230,13 +243,20 @@ fn a_frozen_server_ends_no_wait_and_finds_no_abandoned_login_afterwards() {
     // The second run gets no seat, but there is room for all late logins, because a refused one counts as aborted too.
     let mut site = Site::allowing(11, 0);
     site.hold("hung");
-    site.pose_as_first_waiter("hung");
     let seated = site.queue("hung true");
     site.url += "?connect_timeout=1";
-    let run = site.start("hung --verbose true");
+    // On a busy machine, even the first login may take more than a second. That ends a run, since it does not poll yet.
+    let run = wait_for_some("a run that polls", || {
+        let run = site.start("hung --verbose true");
+        run.stderr.wait_for("\n");
+        (!run.stderr.to_string().contains("no response")).then_some(run)
+    });
     run.stderr.wait_for(NOTICE);
-    let failed_logins = || run.stderr.to_string().matches("no response").count();
+    let aborted_before = site.status("ABORTED_CONNECTS");
     let mut frozen_at = freeze_after_poll(&mut site);
+    let timeouts = || run.stderr.to_string().matches("no response").count();
+    let timeouts_before = timeouts();
+    let failed_logins = || timeouts() - timeouts_before;
     wait_at_most(LONG_PATIENCE, "three logins to time out", || {
         // If the server has frozen during a poll after all, the run waits on that connection, and makes no login.
         if failed_logins() == 0 && frozen_at.elapsed() > AMPLE_TIME {
@@ -248,5 +268,5 @@ fn a_frozen_server_ends_no_wait_and_finds_no_abandoned_login_afterwards() {
     clusters::resume(&site.server);
     site.release("hung");
     assert_all_succeed([seated, run]);
-    assert_eq!(site.status("ABORTED_CONNECTS"), 0, "{}", fs::read_to_string(&site.error_log).unwrap());
+    assert_eq!(site.status("ABORTED_CONNECTS"), aborted_before, "{}", fs::read_to_string(&site.error_log).unwrap());
 }

@@ -5,7 +5,7 @@ use tempfile::NamedTempFile;
 use test_server::Server;
 use testkit::{
     clusters::{self, process_list},
-    common::{PATIENCE, get_lock, is_mysql, number, release_lock, wait_until},
+    common::{LONG_PATIENCE, get_lock, is_mysql, number, release_lock, wait_until},
     program::Program,
 };
 
@@ -16,6 +16,12 @@ pub const NOTICE: &str = "without a connection";
 
 /// The condition for a session that waits in the server's queue.
 pub const IS_QUEUED: &str = "STATE = 'User lock'";
+
+/// The number of seats on a server that allows 151 connections.
+pub const ALL_SEATS: u32 = 50;
+
+/// How many of [`ALL_SEATS`] are not reserved for the first waiter of a lock.
+pub const COMMON_SEATS: u32 = 37;
 
 /// A server on which the application and the runs share the account `app`.
 pub struct Site {
@@ -48,8 +54,7 @@ impl Site {
     pub fn full_and_without_tls() -> (Self, Program) {
         let mut site = Self::with_option(if is_mysql() { "--tls-version=" } else { "--skip-ssl" }, 1);
         site.url += "?ssl_mode=preferred";
-        let running = site.start_script("other", "echo ready; cat");
-        running.stdout.wait_for("ready");
+        let running = site.start_holder("other");
         (site, running)
     }
 
@@ -57,7 +62,6 @@ impl Site {
     pub fn without_a_free_seat() -> (Self, Program) {
         let mut site = Self::allowing(151, 4);
         site.hold("hung");
-        site.pose_as_first_waiter("hung");
         let seated = site.queue("hung true");
         (site, seated)
     }
@@ -72,10 +76,9 @@ impl Site {
         assert_eq!(get_lock(&mut self.root, name, 0), Some(1));
     }
 
-    /// Acquires the lock that marks the first waiter for `name`, so that each run for that name needs a seat.
-    pub fn pose_as_first_waiter(&mut self, name: &str) {
-        let query = format!("SELECT GET_LOCK({}, 0) AS number", first_waiter_lock(name));
-        assert_eq!(number(&mut self.root, &query), Some(1));
+    /// Acquires the server's first `count` seats, as if other runs were waiting.
+    pub fn hold_seats(&mut self, count: u32) {
+        (1..=count).for_each(|number| self.hold(&format!("named-lock:seat#{number}")));
     }
 
     pub fn release(&mut self, name: &str) {
@@ -92,6 +95,13 @@ impl Site {
         Program::start(&mut tool_at(&self.url, &["run", name, "-c", script]))
     }
 
+    /// Starts a run with `arguments`, and waits until its command is running. The command ends when its input is closed.
+    pub fn start_holder(&self, arguments: &str) -> Program {
+        let holder = self.start(&format!("{arguments} -c echo\tready;cat"));
+        holder.stdout.wait_for("ready");
+        holder
+    }
+
     /// Starts a run, and waits until it either waits on the server or says that it has no seat.
     pub fn queue(&mut self, arguments: &str) -> Program {
         let (before, run) = (self.sessions(IS_QUEUED), self.start(arguments));
@@ -102,7 +112,7 @@ impl Site {
 
     /// Counts the sessions that hold one of the server's seats.
     pub fn seated(&mut self) -> i64 {
-        let seats = (1..=40).map(|seat| format!("(IS_USED_LOCK('named-lock:seat#{seat}') IS NOT NULL)"));
+        let seats = (1..=ALL_SEATS).map(|seat| format!("(IS_USED_LOCK('named-lock:seat#{seat}') IS NOT NULL)"));
         number(&mut self.root, &format!("SELECT {} AS number", seats.collect::<Vec<_>>().join(" + "))).unwrap()
     }
 
@@ -136,6 +146,6 @@ fn has_failed(run: &Program) -> bool {
 #[track_caller]
 pub fn assert_all_succeed(runs: impl IntoIterator<Item = Program>) {
     for mut run in runs {
-        assert_eq!(run.status_within(2 * PATIENCE), 0, "{}", run.stderr);
+        assert_eq!(run.status_within(LONG_PATIENCE), 0, "{}", run.stderr);
     }
 }

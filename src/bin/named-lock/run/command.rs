@@ -13,6 +13,9 @@ use crate::{arguments, exit_status, failure::Failure, output::may_contain_passwo
 
 pub const SHELL: &str = "/bin/sh";
 
+/// The variable from which a run learns that the command of another run has started it.
+pub const NESTED: &str = "NAMED_LOCK_NESTED";
+
 /// Environment variables for the command. A variable whose value is `None` is removed from the environment, so that the
 /// command does not inherit a value from an enclosing `named-lock run`.
 pub type Variables = Vec<(&'static str, Option<String>)>;
@@ -48,5 +51,5 @@ fn spawn(command: &mut Command, variables: &Variables) -> std::io::Result<Child>
     for name in arguments::variables().chain([LAUNCHER.into()]) {
         command.env_remove(name);
     }
-    command.spawn()
+    command.env(NESTED, "1").spawn()
 }

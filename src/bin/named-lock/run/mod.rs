@@ -48,6 +48,8 @@ mod waiting;
 mod watchdog;
 mod witness;
 
+use std::env;
+
 use tokio::time::{Instant, sleep};
 
 use self::{attempt::attempt, outcome::NotRun, retries::Retries};
@@ -59,7 +61,7 @@ pub async fn run(options: &RunOptions) -> Result<u8, Failure> {
     let lock = options.lock()?;
     let skip = |status, text| if options.is_quiet(status) { Ok(status) } else { Err(Failure::new(status, text)) };
     let address = options.server.address()?;
-    let mut retries = Retries::new(options);
+    let mut retries = Retries::new(options, env::var_os(command::NESTED).is_some());
     let not_run = loop {
         let left = retries.time_left();
         let conn = match retries.is_polling() {

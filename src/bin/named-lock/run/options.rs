@@ -26,9 +26,8 @@ const USAGE: &str = "named-lock run [OPTIONS] <NAME> [--] <COMMAND>...
 /// Runs a command while holding a named lock, like flock(1), but across all hosts that use the same server
 ///
 /// If the lock is held, named-lock waits in the server's queue. On a terminal, named-lock shows the lock's holder
-/// during the wait. Apart from the first waiter of each lock, waiting runs keep at most a quarter of the connections
-/// that the server or their account allows. Any further run says so, and polls for the lock without keeping a
-/// connection.
+/// during the wait. Waiting runs keep at most a third of the connections that the server or their account allows. Any
+/// further run says so, and polls for the lock without keeping a connection.
 ///
 /// Signals are forwarded only to the command, not to its children. If the command fails or a signal stops it, the
 /// processes that it leaves running get SIGTERM, and then SIGKILL after --grace. The lock is released last.
@@ -64,7 +63,8 @@ pub struct RunOptions {
     no_wait: bool,
 
     /// Wait at most this long for the lock, and keep reconnecting during that time if the server is down or full
-    /// [default: wait forever for the lock, but fail if the server is down, or has no free connection for 10 seconds]
+    /// [default: wait forever for the lock, but fail if the server is down, or has no free connection for 10 minutes, or
+    /// for 10 seconds if the command of another run has started this one]
     #[arg(short = 'w', long, visible_alias = "wait", value_name = "TIME", value_parser = wait, allow_hyphen_values = true)]
     timeout: Option<Duration>,
 

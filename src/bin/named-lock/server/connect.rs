@@ -40,9 +40,9 @@ const MAX_JITTER: Duration = Duration::from_secs(2);
 /// How many logins may continue in the background after their time limit (see [`Address::connect_in_time`]).
 const MAX_LATE_LOGINS: usize = 16;
 
-/// The error numbers with which a server refuses a login because of its own connection limit (1040), or because of an
-/// account's limit (1203, 1226).
-const FULL: [u16; 3] = [1040, 1203, 1226];
+/// The error numbers with which a server refuses a login because of its own connection limit (1040), because it can't
+/// create another thread (1135), or because of an account's limit (1203, 1226).
+const FULL: [u16; 4] = [1040, 1135, 1203, 1226];
 
 /// The error numbers of a server that is not ready (1047), in offline mode (3032, 6400, 6401), or shutting down (1053,
 /// 1317, 1927). If a proxy can't reach its server, MySQL Router sends 2003, and ProxySQL sends 2002, 9001 or 9002.

@@ -34,13 +34,18 @@ const URGENT_PAUSE: Duration = Duration::from_millis(100);
 /// poll waits for a locked table.
 const PAUSE_PER_POLL_TIME: u32 = 20;
 
-/// A burst of runs can fill a server for a moment, but a server that stays full for this long has an outage. Waiting
-/// may never end that outage, because the connections may belong to outer runs whose commands have started this run.
+/// A burst of runs can fill a server for a moment, but a server that stays full for this long has an outage. A nested
+/// run without `--timeout` then gives up, because it may be waiting for the connections of the outer runs.
 const BRIEFLY_FULL: Duration = Duration::from_secs(10);
+
+/// Any other run without `--timeout` gives up after this time. It may be nested without knowing that, as under sudo(8).
+const LONGEST_FULL: Duration = Duration::from_mins(10);
 
 pub struct Retries<'a> {
     options: &'a RunOptions,
     pub wait: Wait,
+    /// How long a run without `--timeout` waits for a free connection.
+    full_limit: Duration,
     backoff: Duration,
     is_polling: bool,
     /// Whether the last try has found the server down or read-only, or has lost its connection.
@@ -50,10 +55,12 @@ pub struct Retries<'a> {
     /// Why the last poll that reached the lock did not acquire it.
     busy: Option<Failure>,
     has_reported_denial: bool,
+    has_reported_full: bool,
 }
 
 impl<'a> Retries<'a> {
-    pub fn new(options: &'a RunOptions) -> Self {
+    /// `is_nested` says whether the command of another run has started this run.
+    pub fn new(options: &'a RunOptions, is_nested: bool) -> Self {
         Self {
             options,
             wait: Wait {
@@ -63,12 +70,14 @@ impl<'a> Retries<'a> {
                 last_holder: None,
                 was_overtaken: false,
             },
+            full_limit: if is_nested { BRIEFLY_FULL } else { LONGEST_FULL },
             backoff: FIRST_BACKOFF,
             is_polling: false,
             was_down: false,
             full_since: None,
             busy: None,
             has_reported_denial: false,
+            has_reported_full: false,
         }
     }
 
@@ -114,15 +123,19 @@ impl<'a> Retries<'a> {
 
     fn after_full_server(&mut self, failure: Failure) -> Result<Duration, NotRun> {
         self.was_down = false;
-        let is_outage = self.full_since.get_or_insert_with(Instant::now).elapsed() >= BRIEFLY_FULL;
-        let left = self.time_left();
+        let full_for = self.full_since.get_or_insert_with(Instant::now).elapsed();
+        let (is_outage, left) = (full_for >= BRIEFLY_FULL, self.time_left());
         if left.is_none() && is_outage {
-            return Err(NotRun::Refused(Failure::unavailable(format!(
-                "{failure}; `{}` has not run, because that has lasted for {} seconds; raise the connection limit, or \
-                 add -w to wait longer",
-                self.options.name(),
-                BRIEFLY_FULL.as_secs()
-            ))));
+            let (name, limit) = (self.options.name(), humantime::format_duration(self.full_limit));
+            if full_for >= self.full_limit {
+                return Err(NotRun::Refused(Failure::unavailable(format!(
+                    "{failure}; `{name}` has not run, because that has lasted for {limit}; raise the connection limit, \
+                     or add -w to wait longer"
+                ))));
+            }
+            if !self.options.quiet && !mem::replace(&mut self.has_reported_full, true) {
+                spawn_print_stderr(format!("{failure}; `{name}` waits without a connection for up to {limit}"));
+            }
         }
         if left == Some(Duration::ZERO) {
             // Many runs may reach their timeout together, and fill the server with their last attempts. That is not an
@@ -135,7 +148,7 @@ impl<'a> Retries<'a> {
         self.report_retry(&failure);
         // Try several times before giving up. But don't hurry, because the runs would then take each free connection
         // before the application can.
-        Ok(self.poll_pause(Duration::ZERO, (left.unwrap_or(BRIEFLY_FULL) / 4).clamp(FIRST_PAUSE, LONGEST_PAUSE)))
+        Ok(self.poll_pause(Duration::ZERO, (left.unwrap_or(self.full_limit) / 4).clamp(FIRST_PAUSE, LONGEST_PAUSE)))
     }
 
     fn after_denial(&mut self, failure: Failure) -> Result<Duration, NotRun> {

@@ -1,6 +1,8 @@
 //! Tests [`Retries`] as a state machine. Each test feeds it the outcomes of a run's tries under a paused clock, and
 //! compares its decisions with the rules in "Waiting and outages" of `docs/cli.md`.
 
+use std::iter;
+
 use clap::{Args, Command, FromArgMatches};
 use proptest::{collection::vec, prelude::*, sample::select};
 use tokio::{runtime::Builder, time::advance};
@@ -59,9 +61,15 @@ impl Outcome {
 struct Settings {
     timeout: Option<Duration>,
     has_password_file: bool,
+    is_nested: bool,
 }
 
 impl Settings {
+    /// Returns the time after which the guide lets a run without `-w` give up at a full server.
+    fn full_limit(self) -> Duration {
+        if self.is_nested { 10 * SECOND } else { 600 * SECOND }
+    }
+
     fn options(self) -> RunOptions {
         let mut arguments = ["run", "--name=x", "-c", "true"].map(String::from).to_vec();
         arguments.extend(self.timeout.map(|timeout| format!("-w{}", timeout.as_secs())));
@@ -85,8 +93,13 @@ struct Try {
 fn simulate(settings: Settings, outcomes: impl IntoIterator<Item = Outcome>) -> Vec<Try> {
     Builder::new_current_thread().enable_time().start_paused(true).build().unwrap().block_on(async {
         let options = settings.options();
-        // The test harness does not capture the program's messages, so suppress the only one.
-        let (mut retries, mut tries) = (Retries { has_reported_denial: true, ..Retries::new(&options) }, Vec::new());
+        // The test harness does not capture the program's messages, so suppress them.
+        let mut retries = Retries {
+            has_reported_denial: true,
+            has_reported_full: true,
+            ..Retries::new(&options, settings.is_nested)
+        };
+        let mut tries = Vec::new();
         for outcome in outcomes {
             advance(outcome.duration()).await;
             let decision = outcome.pass_to(&mut retries).map_err(|not_run| match not_run {
@@ -104,18 +117,19 @@ fn simulate(settings: Settings, outcomes: impl IntoIterator<Item = Outcome>) -> 
 /// Returns the exit status with which the guide ends a run after the try `last`, or `None` if the run must try again.
 fn expected_status(settings: Settings, earlier: &[Try], last: Try) -> Option<u8> {
     let has_had = |outcome| earlier.iter().any(|it| it.outcome == outcome);
-    let mut without_connection = earlier.iter().rev().take_while(|it| matches!(it.outcome, Full | Down));
-    let has_stayed_full = without_connection.any(|it| it.outcome == Full && last.at - it.at >= 10 * SECOND);
+    let without_connection = earlier.iter().rev().take_while(|it| matches!(it.outcome, Full | Down));
+    let full_for =
+        without_connection.filter(|it| it.outcome == Full).last().map_or(Duration::ZERO, |it| last.at - it.at);
     let polls = has_had(NoSeat) || has_had(Full);
     let was_down = earlier.last().is_some_and(|it| matches!(it.outcome, Down | ReadOnly | Cut));
     let tries_again = match (last.outcome, settings.timeout.map(|timeout| last.at < timeout)) {
         // If the time is up, the last try follows at once.
         (NoSeat, _) => true,
-        (Full, Some(false)) if has_had(NoSeat) && !has_stayed_full => return Some(NOT_ACQUIRED),
+        (Full, Some(false)) if has_had(NoSeat) && full_for < 10 * SECOND => return Some(NOT_ACQUIRED),
         (_, Some(false)) => false,
         (Denied, _) => settings.has_password_file && has_had(NoSeat),
         (_, Some(true)) | (Cut, None) => true,
-        (Full, None) => !has_stayed_full,
+        (Full, None) => full_for < settings.full_limit(),
         (Silent | Stalled, None) => polls,
         (Down | ReadOnly, None) => polls && !was_down,
     };
@@ -124,13 +138,18 @@ fn expected_status(settings: Settings, earlier: &[Try], last: Try) -> Option<u8>
 
 fn any_settings() -> impl Strategy<Value = Settings> {
     let timeout = proptest::option::of(select(&[0, 1, 8, 75, 3600]).prop_map(Duration::from_secs));
-    (timeout, any::<bool>()).prop_map(|(timeout, has_password_file)| Settings { timeout, has_password_file })
+    (timeout, any::<bool>(), any::<bool>()).prop_map(|(timeout, has_password_file, is_nested)| Settings {
+        timeout,
+        has_password_file,
+        is_nested,
+    })
 }
 
 /// Generates outcomes that often repeat, because some rules apply only to a state that lasts.
 fn any_outcomes() -> impl Strategy<Value = Vec<Outcome>> {
     let outcome = select(&[NoSeat, NoSeat, Full, Full, Down, ReadOnly, Silent, Stalled, Denied, Cut]);
-    let series = (outcome, prop_oneof![Just(1), 2..16_usize]).prop_map(|(outcome, count)| vec![outcome; count]);
+    let series =
+        (outcome, prop_oneof![Just(1), 2..16_usize, Just(40)]).prop_map(|(outcome, count)| vec![outcome; count]);
     vec(series, 1..12).prop_map(|series| series.concat())
 }
 
@@ -158,12 +177,32 @@ proptest! {
 
     /// The run may have polled for so long that its usual pause exceeds the limit for a full server.
     #[test]
-    fn a_full_server_ends_a_wait_after_about_ten_seconds_and_several_tries(polls in 0..200_usize) {
-        let tries = simulate(Settings::default(), [vec![NoSeat; polls], vec![Full; 100]].concat());
+    fn a_full_server_ends_a_nested_run_after_about_ten_seconds_and_several_tries(polls in 0..200_usize) {
+        let settings = Settings { is_nested: true, ..Settings::default() };
+        let tries = simulate(settings, [vec![NoSeat; polls], vec![Full; 100]].concat());
         let [first, .., last] = tries[polls..] else { panic!("{tries:?}") };
         prop_assert_eq!(last.decision, Err(UNAVAILABLE));
         prop_assert!((10 * SECOND..=13 * SECOND).contains(&(last.at - first.at)), "{tries:?}");
         prop_assert!((5..=12).contains(&(tries.len() - polls)), "{tries:?}");
+    }
+
+    #[test]
+    fn a_full_server_ends_any_other_run_after_about_ten_minutes(polls in 0..200_usize) {
+        let tries = simulate(Settings::default(), [vec![NoSeat; polls], vec![Full; 100]].concat());
+        let [first, .., last] = tries[polls..] else { panic!("{tries:?}") };
+        prop_assert_eq!(last.decision, Err(UNAVAILABLE));
+        prop_assert!((600 * SECOND..=630 * SECOND).contains(&(last.at - first.at)), "{tries:?}");
+    }
+
+    #[test]
+    fn an_application_that_fills_the_account_for_most_of_each_second_ends_no_wait(phase in 0..1000_u32) {
+        let mut start = None;
+        let outcomes = iter::from_fn(|| {
+            let waited = start.get_or_insert_with(Instant::now).elapsed();
+            (waited < 300 * SECOND).then(|| if (waited.subsec_millis() + phase) % 1000 < 700 { Full } else { NoSeat })
+        });
+        let tries = simulate(Settings::default(), outcomes);
+        prop_assert!(tries.iter().all(|it| it.decision.is_ok()), "{tries:?}");
     }
 }
 
