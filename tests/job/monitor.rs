@@ -94,13 +94,13 @@ fn the_alarm_of_a_given_up_key_outlasts_make_due_and_ends_with_a_success() {
 }
 
 #[test]
-fn a_ledger_without_the_index_gives_the_same_alarms_and_the_changelog_adds_it() {
+fn a_ledger_without_the_index_gives_the_same_alarms_and_the_guide_adds_it() {
     let database = database_with_ledger();
     let (mut conn, job) = (database.connect(), job("no index"));
     conn.batch_execute("ALTER TABLE named_lock_ledger DROP INDEX unsuccessful_runs").unwrap();
     run_and_fail(&job.clone().once_for("a"), &mut conn);
     assert_eq!(failing_keys(&mut conn, &job, DAY), ["a"]);
-    let add_index = include_str!("../../CHANGELOG.md").split('`').find(|code| code.contains("ADD INDEX")).unwrap();
+    let add_index = include_str!("../../docs/jobs.md").split('`').find(|code| code.contains("ADD INDEX")).unwrap();
     conn.batch_execute(add_index).unwrap();
     assert!(UP.contains(add_index.split_once(" ADD ").unwrap().1));
 }
