@@ -53,6 +53,12 @@ use crate::{
 pub struct SingletonJob(pub(super) job::SingletonJob);
 
 impl SingletonJob {
+    /// The maximum length of a key, in bytes of UTF-8.
+    pub const MAX_KEY_BYTES: usize = job::SingletonJob::MAX_KEY_BYTES;
+
+    /// The longest allowed interval, 1000 years.
+    pub const MAX_INTERVAL: Duration = job::SingletonJob::MAX_INTERVAL;
+
     /// Creates a job. See the blocking [`SingletonJob::new`](crate::job::SingletonJob::new) for details.
     ///
     /// # Errors

@@ -511,3 +511,9 @@ async fn dropping_a_run_before_it_acquires_the_lock_makes_the_pools_ping_fail() 
         assert!(conn.ping(&Verified).await.is_err(), "after {polls} polls");
     }
 }
+
+#[test]
+fn the_limits_are_those_of_the_blocking_job() {
+    assert_eq!(SingletonJob::MAX_KEY_BYTES, job::SingletonJob::MAX_KEY_BYTES);
+    assert_eq!(SingletonJob::MAX_INTERVAL, job::SingletonJob::MAX_INTERVAL);
+}
