@@ -255,8 +255,10 @@ impl SingletonJob {
     }
 
     /// Returns the name of the lock that a run on this connection holds. You need this name to get a fencing token.
-    /// Without [`per_database`](Self::per_database), the result is the same as [`lock_name`](Self::lock_name), and no
-    /// I/O takes place.
+    ///
+    /// By default, this is the job's name. With [`lock_per_key`](Self::lock_per_key) or
+    /// [`per_database`](Self::per_database), it is a hash that also covers the key or the connection's database. I/O
+    /// takes place only with `per_database`.
     ///
     /// # Errors
     ///

@@ -172,13 +172,6 @@ impl SingletonJob {
         self.0.name()
     }
 
-    /// Returns the name of the lock that is held during a run. See the blocking
-    /// [`SingletonJob::lock_name`](crate::job::SingletonJob::lock_name) for details.
-    #[must_use]
-    pub fn lock_name(&self) -> LockName {
-        self.0.lock_name()
-    }
-
     /// Checks the options without any I/O.
     ///
     /// # Errors

@@ -439,13 +439,9 @@ impl SingletonJob {
         &self.lock.names()[0]
     }
 
-    /// Returns the name of the lock that is held during a run. By default, this is the job's name. If the job has a key
-    /// and uses [`lock_per_key`](Self::lock_per_key), it is a hash of the job's name and the key.
-    ///
-    /// This method ignores [`per_database`](Self::per_database), because it has no connection on which to look up the
-    /// database. For a job with that option, use [`lock_name_on`](Self::lock_name_on).
-    #[must_use]
-    pub fn lock_name(&self) -> LockName {
+    /// Returns the name of the lock that is held during a run. With `per_database`, the name is right only in the copy
+    /// of the job that `resolve_database` returns.
+    pub(super) fn lock_name(&self) -> LockName {
         self.key_lock().unwrap_or_else(|| self.job_lock())
     }
 

@@ -25,7 +25,7 @@ fn schedules(job: &SingletonJob) -> [SingletonJob; 4] {
 
 #[track_caller]
 fn assert_reports_other_work(job: &SingletonJob, conn: &mut DbConnection) {
-    let holder = holder(job.lock_name().as_str()).unwrap();
+    let holder = holder(job.lock_name_on(conn).unwrap().as_str()).unwrap();
     let error = run(job, conn).expect_err("nobody is doing this work");
     let message = error.to_string();
     assert!(error.is_transient() && !error.work_ran(), "{error:?}");
@@ -87,7 +87,7 @@ fn work_that_waits_for_its_retry_is_not_due_whoever_holds_the_lock() {
 #[test]
 fn the_work_runs_if_the_holder_releases_the_lock_in_a_moment() {
     let (database, job) = (database_with_ledger(), job("moment").once_for(1));
-    let (mut holder, name, mut conn) = (hold_elsewhere(job.name().as_str()), job.lock_name(), database.connect());
+    let (mut holder, name, mut conn) = (hold_elsewhere(job.name().as_str()), job.name().clone(), database.connect());
     conn.set_instrumentation(before_statement(2, READ, move || {
         release_lock(&mut holder.conn, name.as_str());
     }));

@@ -52,7 +52,7 @@ fn in_a_partition_the_watch_reports_the_loss_and_another_host_takes_over() {
     let outcome = job.clone().idle_limit(IDLE_LIMIT).run_kept_alive(&mut conn, |watch, _| {
         let _reset = scopeguard::guard((), |()| proxy.reset());
         proxy.partition();
-        assert_free_soon(job.lock_name().as_str());
+        assert_free_soon(job.name().as_str());
         assert!(watch.is_lost());
         assert_eq!(assert_runs(&job, &mut database.connect()).attempt, 2);
         Ok(())

@@ -99,7 +99,7 @@ fn a_key_does_not_run_if_the_lock_of_its_job_was_lost_during_the_start() {
     assert_matches!(error, JobError::Ledger { .. });
     assert!(error.to_string().contains("was lost"), "{error}");
     assert!(error.is_transient() && !error.work_ran());
-    assert_free_soon(job.lock_name().as_str());
+    assert_free_soon(job.lock_name_on(&mut database.connect()).unwrap().as_str());
 }
 
 #[test]

@@ -194,7 +194,7 @@ fn it_is_refused_during_a_run() {
 fn it_is_refused_while_the_jobs_lock_is_held_under_either_name() {
     let (database, job) = (database_with_ledger(), job("starting").once_for(1));
     let conn = &mut database.connect();
-    for lock in [job.lock_name(), job.clone().per_database().lock_name_on(conn).unwrap()] {
+    for lock in [job.name().clone(), job.clone().per_database().lock_name_on(conn).unwrap()] {
         let _holder = hold_elsewhere(lock.as_str());
         assert_matches!(job.mark_done(conn), Err(JobError::Lock(NamedLockError::Timeout { .. })));
     }

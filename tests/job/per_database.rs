@@ -105,11 +105,15 @@ fn callers_with_and_without_per_database_see_each_others_running_jobs_as_busy() 
     }
 }
 
+fn old_lock_and_switched_job(job: SingletonJob) -> (LockName, SingletonJob) {
+    (job.lock_name_on(&mut connect()).unwrap(), job.per_database())
+}
+
 #[test]
 fn the_guides_recipe_for_switching_to_per_database_holds_both_locks() {
     let database = database_with_ledger();
-    for (old, job) in jobs().map(|job| (job.lock_name(), job.per_database())) {
-        let outcome = database.connect().try_with_named_lock(job.lock_name(), |conn| {
+    for (old, job) in jobs().map(old_lock_and_switched_job) {
+        let outcome = database.connect().try_with_named_lock(old.clone(), |conn| {
             job.run(conn, |conn| {
                 assert_eq!([old, job.lock_name_on(conn)?].map(|lock| holder(lock.as_str())), [Some(id(conn)); 2]);
                 Ok::<_, JobError>(())
@@ -131,8 +135,8 @@ fn the_guides_steps_continue_the_fencing_tokens_after_a_switch_to_per_database()
     let token = |name: &LockName| {
         database.connect().with_named_lock(name, AMPLE_TIME, |conn| next_token(conn, name)).unwrap().get()
     };
-    for job in jobs().map(SingletonJob::per_database) {
-        let (old, new) = (job.lock_name(), job.lock_name_on(&mut conn).unwrap());
+    for (old, job) in jobs().map(old_lock_and_switched_job) {
+        let new = job.lock_name_on(&mut conn).unwrap();
         assert_eq!([token(&old), token(&old), token(&new)], [1, 2, 1]);
         let raise = guides_code("docs/fencing.md#when-a-lock-gets-a-new-name", "UPDATE");
         conn.batch_execute(&raise.replace("OLD_TOKEN", "2").replace("NEW_ROW", new.as_str())).unwrap();

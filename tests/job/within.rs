@@ -35,7 +35,7 @@ fn the_closure_gets_the_value_whose_connection_holds_the_lock() {
     let database = database_with_ledger();
     for (job, again) in [(job("plain"), Expected::Ran), (job("key").once_for(1).lock_per_key(), NEVER_AGAIN)] {
         let outcome = within(&job, &mut shop(&database), |own| {
-            assert_eq!(holder(job.lock_name().as_str()), Some(id(&mut own.conn)));
+            assert_eq!(holder(job.lock_name_on(&mut own.conn).unwrap().as_str()), Some(id(&mut own.conn)));
             assert_matches!(within(&job, &mut shop(&database), |_| {}), Ok(JobOutcome::Busy(Some(_))));
         });
         assert_eq!([outcome.unwrap(), within(&job, &mut shop(&database), |_| {}).unwrap()], [Expected::Ran, again]);

@@ -301,6 +301,6 @@ fn lock_names_and_their_order_stay_the_same_across_releases() {
     assert_eq!(LockName::scoped("shop", "stock").unwrap(), "shop:stock");
     assert_eq!(NamedLock::all_of(["é", "B", "a", "_"]).unwrap().names(), ["_", "a", "B", "é"]);
     let job = SingletonJob::new("invoices").unwrap().once_for("monday");
-    assert_eq!(job.lock_name(), "invoices");
-    assert_eq!(job.lock_per_key().lock_name(), "invoices-monday#628ef94138e15b5ffa0fc719164799ee");
+    let locks = [job.clone(), job.lock_per_key()].map(|job| job.lock_name_on(&mut database.connect()).unwrap());
+    assert_eq!(locks, ["invoices", "invoices-monday#628ef94138e15b5ffa0fc719164799ee"]);
 }

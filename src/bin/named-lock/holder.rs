@@ -91,7 +91,8 @@ async fn find_running_keys(conn: &mut AsyncMysqlConnection, name: &LockName) -> 
     let mut runs = Vec::new();
     for entry in entries {
         let Some(key) = entry.key.filter(|_| entry.status.state == JobState::Running) else { continue };
-        for lock in [&job, &in_database].map(|job| job.clone().once_for(&key).lock_per_key().lock_name()) {
+        for job in [&job, &in_database] {
+            let lock = job.clone().once_for(&key).lock_per_key().lock_name_on(conn).await?;
             let holder = operator::holder(conn, &lock).await.map_err(Failure::unavailable)?;
             if let Some(holder) = holder.filter(|holder| holder.connection_id == entry.status.connection_id) {
                 runs.push(format!("key {key:?} is running under the lock `{lock}`, held by {holder}"));

@@ -155,7 +155,8 @@ impl Host<'_> {
             _ => self.run_blocking(job, steps, &session),
         };
         let outcome = catch_unwind(AssertUnwindSafe(run));
-        let (mut conn, lock) = (self.shop.connect(), job.lock_name());
+        let mut conn = self.shop.connect();
+        let lock = job.lock_name_on(&mut conn).unwrap();
         let holder = format!("SELECT CAST(IS_USED_LOCK('{lock}') AS SIGNED) AS number");
         wait_until("the lock to be free", || number(&mut conn, &holder) != Some(session.get() as i64));
         assert!(outcome.is_ok() || steps.iter().any(|step| matches!(step, Step::Panic)), "an unexpected panic");
