@@ -30,7 +30,7 @@ impl SingletonJob {
         let conflicts = [
             (
                 self.named_period.is_some(),
-                "`for_period` is only for `make_due` and `mark_done`: run a past period as a key",
+                "`for_period` is only for repairs, such as `make_due` and `mark_done`: run a past period as a key",
             ),
             (offset.is_some() && period.is_none(), "`offset` needs `once_per`"),
             (period.is_some() && interval.is_some(), "`once_per` excludes `at_most_every`: choose one"),

@@ -31,7 +31,7 @@ const CREATE_LEDGER: &str = "select the right database; if the table is missing,
 ///
 /// | Has the closure run? | Variants |
 /// |---|---|
-/// | **No** | [`InvalidInterval`](Self::InvalidInterval), [`InvalidRetryTime`](Self::InvalidRetryTime), [`InvalidKey`](Self::InvalidKey), [`NoLedger`](Self::NoLedger), [`Ledger`](Self::Ledger), [`InvalidOptions`](Self::InvalidOptions), [`OutdatedLedger`](Self::OutdatedLedger), [`OtherKeyRunning`](Self::OtherKeyRunning), [`OtherWorkRunning`](Self::OtherWorkRunning), [`TwoSchedules`](Self::TwoSchedules), [`GivenUp`](Self::GivenUp), [`RunInProgress`](Self::RunInProgress), [`NoSchedule`](Self::NoSchedule), [`PeriodOver`](Self::PeriodOver), [`UnknownPeriod`](Self::UnknownPeriod) |
+/// | **No** | [`InvalidInterval`](Self::InvalidInterval), [`InvalidRetryTime`](Self::InvalidRetryTime), [`InvalidKey`](Self::InvalidKey), [`NoLedger`](Self::NoLedger), [`Ledger`](Self::Ledger), [`InvalidOptions`](Self::InvalidOptions), [`OutdatedLedger`](Self::OutdatedLedger), [`OtherKeyRunning`](Self::OtherKeyRunning), [`OtherWorkRunning`](Self::OtherWorkRunning), [`TwoSchedules`](Self::TwoSchedules), [`GivenUp`](Self::GivenUp), [`AlreadySucceeded`](Self::AlreadySucceeded), [`RunInProgress`](Self::RunInProgress), [`NoSchedule`](Self::NoSchedule), [`OtherSchedule`](Self::OtherSchedule), [`PeriodOver`](Self::PeriodOver), [`UnknownPeriod`](Self::UnknownPeriod) |
 /// | **Yes**, but the run's result could not be recorded | [`NotRecorded`](Self::NotRecorded), [`CommitFailed`](Self::CommitFailed) |
 /// | **Yes**, and it has failed after a part of its work was committed | [`CommittedEarly`](Self::CommittedEarly) |
 /// | It depends on the inner error | [`Lock`](Self::Lock) |
@@ -230,8 +230,34 @@ pub enum JobError {
         cause: String,
     },
 
-    /// [`make_due`](super::SingletonJob::make_due) or [`mark_done`](super::SingletonJob::mark_done) has changed
-    /// nothing, because a run is in progress.
+    /// [`make_due`](super::SingletonJob::make_due) has changed nothing, because the key, period or interval has
+    /// succeeded or is marked as done. For example, somebody else has already repaired the failure. Code that retries
+    /// failed work can treat this error as the confirmation that the work is done.
+    #[error(
+        "job `{job}` was not changed: {} has already succeeded, {}{}",
+        subject(.key, .period),
+        if *repeat_pending {
+            "and a repeat is pending; to cancel the repeat, call `mark_done`"
+        } else {
+            "so it needs no retry; only if you want its work done twice, call `allow_repeat`"
+        },
+        for_this_run(.key.is_some(), .period),
+        job = .job.escaped()
+    )]
+    #[non_exhaustive]
+    AlreadySucceeded {
+        /// The job.
+        job: LockName,
+        /// The job's key, if it has one.
+        key: Option<String>,
+        /// The period that has succeeded, if the job has periods.
+        period: Option<Range<SystemTime>>,
+        /// Whether somebody has [asked for a repeat](super::JobStatus::repeat_pending), which the next call runs.
+        repeat_pending: bool,
+    },
+
+    /// A repair, such as [`make_due`](super::SingletonJob::make_due) or [`mark_done`](super::SingletonJob::mark_done),
+    /// has changed nothing, because a run is in progress.
     #[error(
         "job `{job}` was not changed: {} is running in {session}; try again when that run has ended{}",
         subject(.key, &None),
@@ -250,8 +276,8 @@ pub enum JobError {
         origin: Origin,
     },
 
-    /// A repair has changed nothing, because it needs the job's periods, and neither the job's options nor the ledger
-    /// have any. For example, the job has never run, or has run only for keys.
+    /// A repair has changed nothing, because it needs the job's schedule or key, which neither the job's options nor
+    /// the ledger show. For example, the job has never run, or has run only for keys.
     #[error(
         "job `{job}` was not changed: the ledger has no period of it; check the job's name and the database, then give \
          the job its schedule or key, such as `once_per`",
@@ -261,6 +287,25 @@ pub enum JobError {
     NoSchedule {
         /// The job.
         job: LockName,
+    },
+
+    /// [`mark_done`](super::SingletonJob::mark_done) has changed nothing, because the job's `once_per` or `offset`
+    /// differs from that of its last period. A success under another schedule could make the job skip a period.
+    #[error(
+        "job `{job}` was not changed: its last run had another schedule, with periods of {} and an offset of {}; give \
+         that schedule, or leave out both `once_per` and `offset`",
+        SpanPrinter::new().unsigned_duration_to_string(.period),
+        SpanPrinter::new().unsigned_duration_to_string(.offset),
+        job = .job.escaped()
+    )]
+    #[non_exhaustive]
+    OtherSchedule {
+        /// The job.
+        job: LockName,
+        /// The length of the periods that the ledger shows.
+        period: Duration,
+        /// The offset of those periods.
+        offset: Duration,
     },
 
     /// A repair has changed nothing, because the period that you [named](super::SingletonJob::for_period) is over. The

@@ -4,7 +4,7 @@
 //! always larger than `runs`, so it can't be mistaken for a waiver, which sets the column to `runs`.
 //!
 //! A stored run may have no flags. The column is then NULL, or holds a waiver, or still holds the flags of an earlier
-//! run, whose number does not match `runs`. `make_due` removes the flags by overwriting the column.
+//! run, whose number does not match `runs`. A waiver removes the flags by overwriting the column.
 
 /// The factor that separates the two parts of `waived_run`: the flags are the quotient, and the run number is the
 /// remainder.

@@ -6,7 +6,6 @@
 use std::time::{Duration, SystemTime};
 
 use super::{
-    due::Policy,
     error::JobError,
     ledger,
     maintenance::MarkedDone,
@@ -76,12 +75,7 @@ impl SingletonJob {
             Some((row, _)) if row.periods().is_some() => true,
             Some((_, Some(flags))) => !flags.is_for_key && !flags.is_for_period,
             // The waiver has replaced the run's flags.
-            Some((row, None)) if row.is_waived() => {
-                let ledger_error = |failed| self.ledger_error(failed);
-                let has_no_key = ledger::has_no_key::<D, C>(conn, row).await.map_err(ledger_error)?;
-                ledger::end_read::<D, C>(conn, snapshot.autocommits()).await.map_err(ledger_error)?;
-                has_no_key
-            }
+            Some((row, None)) if row.is_waived() => self.had_no_key::<D, C>(conn, row).await?,
             _ => false,
         };
         is_known.ok_or_else(|| self.no_schedule())
@@ -92,8 +86,16 @@ impl SingletonJob {
         let last = if self.may_have_periods() { snapshot.last_period() } else { self.relevant_row(snapshot) };
         let recorded = last.and_then(Row::periods).filter(|_| self.may_have_periods());
         let periods = self.periods_to_repair(last);
+        let named = self.named_period.map(|start| self.find_period(start, last, now)).transpose()?;
+        // With another schedule, the call can choose a period that the job has yet to run, whose run is then skipped. A
+        // caller who names the period of the last run leaves no choice.
+        if let Some(Periods { length, offset }) = recorded.filter(|_| recorded != periods)
+            && !matches!(named, Some(NamedPeriod::Recorded { .. }))
+        {
+            return Err(JobError::OtherSchedule { job: self.name().clone(), period: length, offset });
+        }
         // `run` is the stored run that the caller means, if any. Otherwise a new run is recorded, which starts `at`.
-        let (run, at) = match self.named_period.map(|start| self.find_period(start, last, now)).transpose()? {
+        let (run, at) = match named {
             Some(NamedPeriod::Recorded { row, .. }) => (Some(row), now),
             Some(NamedPeriod::Due) => (None, now),
             None => {
@@ -131,10 +133,5 @@ impl SingletonJob {
                 (None, None, Some(interval)) => succeeded_at + interval > at,
                 _ => true,
             }
-    }
-
-    fn with_periods(&self, periods: Option<Periods>) -> Self {
-        let (period, offset) = periods.map(|periods| (periods.length, periods.offset)).unzip();
-        Self { policy: Policy { period, offset, ..self.policy.clone() }, ..self.clone() }
     }
 }

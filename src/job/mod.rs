@@ -12,7 +12,8 @@
 // * An *attempt* is the first run for a period, key or interval, or a retry of that run. When the last allowed attempt
 //   has failed or was abandoned, the job is *given up* for that period, key or interval. A run that has committed a
 //   part of its work is always the last attempt.
-// * A run is *waived* when `make_due` has been called since its start. A waived run does not delay the next run.
+// * A run is *waived* when `make_due` or `allow_repeat` has been called since its start. A waived run does not delay
+//   the next run.
 // * The ledger is *upgraded* if it has the six columns from `tracked_run` to `waived_run`. Any ledger can be read, but
 //   jobs run only on an upgraded one.
 // * Each run writes all columns, including its *flags* (see `flags`). A ledger may also hold runs without flags (see
@@ -37,9 +38,9 @@
 // `error_text` and `redaction` prepare a closure's error for the ledger.
 // `sql` builds the statements, and `ledger` executes, retries and commits them. `row` interprets one row, with the help
 // of `flags` and `server_time`, and `snapshot` combines the rows of one job. `due` and `period` compute when a job is
-// due, without any I/O. `status`, `monitor`, `maintenance` and `mark_done` implement the operations that don't run the
-// job, and `named_period` finds the period that a repair is for. `singleton`, `outcome` and `error` define the public
-// types, and `report` words the advice for a repair.
+// due, without any I/O. `status`, `monitor`, `maintenance`, `make_due` and `mark_done` implement the operations that
+// don't run the job, and `named_period` finds the period that a repair is for. `singleton`, `outcome` and `error`
+// define the public types, and `report` words the advice for a repair.
 
 #[cfg(feature = "blocking")]
 mod blocking;
@@ -52,6 +53,7 @@ mod error_text;
 mod flags;
 mod ledger;
 mod maintenance;
+mod make_due;
 mod mark_done;
 pub(crate) mod monitor;
 mod named_period;

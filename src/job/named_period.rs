@@ -5,7 +5,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use super::{error::JobError, period::Periods, row::Row, singleton::SingletonJob};
+use super::{due::Policy, error::JobError, period::Periods, row::Row, singleton::SingletonJob};
 
 #[derive(Clone, Copy)]
 pub(super) enum NamedPeriod<'a> {
@@ -27,6 +27,11 @@ impl SingletonJob {
         self.policy.periods().or(last.and_then(Row::periods)).filter(|_| self.may_have_periods())
     }
 
+    pub(super) fn with_periods(&self, periods: Option<Periods>) -> Self {
+        let (period, offset) = periods.map(|periods| (periods.length, periods.offset)).unzip();
+        Self { policy: Policy { period, offset, ..self.policy.clone() }, ..self.clone() }
+    }
+
     /// Finds the period that begins at `start`. `last` is the row of the job's last period.
     pub(super) fn find_period<'a>(
         &self,
@@ -34,7 +39,7 @@ impl SingletonJob {
         last: Option<&'a Row>,
         now: SystemTime,
     ) -> Result<NamedPeriod<'a>, JobError> {
-        let periods = self.policy.periods().or(last.and_then(Row::periods)).ok_or_else(|| self.no_schedule())?;
+        let periods = self.periods_to_repair(last).ok_or_else(|| self.no_schedule())?;
         let current = periods.at(now).start;
         let is_named = |other| seconds(other) == seconds(start);
         if let Some(row) = last {

@@ -62,8 +62,8 @@ pub enum NotDueReason {
     /// The last allowed attempt has failed or was abandoned. A job with
     /// [`fail_if_given_up`](crate::job::SingletonJob::fail_if_given_up) returns an error instead.
     GivenUp,
-    /// The key has not run, and [`at_most_every`](crate::job::SingletonJob::at_most_every) delays it after the run of
-    /// another key.
+    /// The key has not run or was made due, and [`at_most_every`](crate::job::SingletonJob::at_most_every) delays it
+    /// after the run of another key.
     AwaitingInterval,
 }
 
@@ -151,6 +151,10 @@ pub struct JobStatus {
     /// work](crate::docs::jobs#a-partly-committed-run). Check the data, and then call
     /// [`make_due`](crate::job::SingletonJob::make_due) or [`mark_done`](crate::job::SingletonJob::mark_done).
     pub committed_early: bool,
+    /// Whether the run has succeeded or is in progress, and [`allow_repeat`](crate::job::SingletonJob::allow_repeat)
+    /// has made its work due again. This stays true until the next run starts, the run's period ends, or you call
+    /// [`mark_done`](crate::job::SingletonJob::mark_done).
+    pub repeat_pending: bool,
     /// Whether this is a key that was made due after a failure, and has not succeeded since.
     pub(super) has_waived_failure: bool,
 }

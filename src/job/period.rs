@@ -14,7 +14,7 @@ const MAX_TOLERANCE: Duration = Duration::from_secs(10);
 
 /// The schedule of a job with `once_per`. `length` and `offset` are whole milliseconds, and `offset` is less than
 /// `length`.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct Periods {
     pub(super) length: Duration,
     pub(super) offset: Duration,

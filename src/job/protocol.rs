@@ -227,8 +227,11 @@ impl SingletonJob {
     /// run for its key.
     fn deciding_rows<'a>(&self, snapshot: &'a Snapshot) -> [Option<&'a Row>; 2] {
         let last = if self.policy.period.is_some() { snapshot.last_period() } else { snapshot.job.as_ref() };
-        // A key that was made due does not wait for the interval.
-        [last.filter(|_| !snapshot.is_key_waived()), snapshot.key.as_ref()]
+        // A key that was made due does not wait for the interval, unless its retry would be the interval's second
+        // success. The repeat of a success never waits, because the caller has asked for a second one.
+        let has_succeeded = |row: Option<&Row>| row.and_then(Row::succeeded_at).is_some();
+        let may_be_early = snapshot.is_key_waived() && (has_succeeded(snapshot.key.as_ref()) || !has_succeeded(last));
+        [last.filter(|_| !may_be_early), snapshot.key.as_ref()]
     }
 
     pub(super) fn verdict(&self, snapshot: &Snapshot) -> Verdict {

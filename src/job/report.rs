@@ -49,8 +49,8 @@ pub(super) fn given_up(key: &Option<String>, period: &Period, attempts: u64, com
     }
 }
 
-/// Returns the words that keep a call of `make_due` or `mark_done` from applying to a later run, if the advice is
-/// followed late. The run of an interval has no name, so its advice expires instead.
+/// Returns the words that keep a repair from applying to a later run, if the advice is followed late. The run of an
+/// interval has no name, so its advice expires instead.
 pub(super) fn for_this_run(has_key: bool, period: &Period) -> String {
     match period {
         Some(period) => {

@@ -106,8 +106,8 @@ impl Row {
         RunFlags::decode(self.tracked.waived_run?, self.runs)
     }
 
-    /// Marks this period row as waived if `make_due` was called after the row's run started. We look for that call in
-    /// the job row `job`, because the call may be recorded only there.
+    /// Marks this period row as waived if the job row `job` has a waiver for its run or a later one, because the waiver
+    /// may be recorded only there.
     pub(super) fn inherit_waiver(&mut self, job: &Self) {
         if job.tracked.waived_run.is_some_and(|run| (self.runs..=job.runs).contains(&run)) {
             self.tracked.waived_run = Some(self.runs);
@@ -174,7 +174,12 @@ impl Row {
         self.periods().map(|periods| periods.at(self.started.0))
     }
 
-    /// Returns whether `make_due` was called after the row's run started.
+    /// Returns whether the row's run was started for a period that is over.
+    pub(super) fn is_period_over(&self) -> bool {
+        self.periods().is_some_and(|periods| periods.at(self.started.0).end <= periods.at(self.reader.now.0).start)
+    }
+
+    /// Returns whether `make_due` or `allow_repeat` was called after the row's run started.
     pub(super) fn is_waived(&self) -> bool {
         self.tracked.waived_run == Some(self.runs)
     }
@@ -191,10 +196,14 @@ impl Row {
         (None, (missed > 0).then(|| self.tracked.failures.unwrap_or(0).saturating_add(missed)))
     }
 
-    /// Returns the row's run as a [`PastRun`], which is used to decide whether the job is due. Returns `None` if
-    /// `make_due` was called after the run started. A run without an end is treated as abandoned, so the caller must
-    /// rule out that the run is still in progress.
+    /// Returns the row's [`run`](Self::run) unless it is waived. The result is used to decide whether the job is due.
     pub(super) fn past_run(&self) -> Option<PastRun> {
+        (!self.is_waived()).then(|| self.run())
+    }
+
+    /// Returns the row's run as a [`PastRun`]. A run without an end is treated as abandoned, so the caller must rule
+    /// out that the run is still in progress.
+    pub(super) fn run(&self) -> PastRun {
         let end = match (self.ended, &self.error) {
             (None, _) => RunEnd::Abandoned,
             (Some(_), None) => RunEnd::Succeeded,
@@ -208,8 +217,7 @@ impl Row {
         };
         let took = self.ended.and_then(|ended| ended.0.duration_since(self.started.0).ok()).unwrap_or_default();
         let (started, counts_from, committed_early) = (self.started.0, self.counts_from.0, self.has_committed_early());
-        let past = PastRun { started, counts_from, took, end, committed_early, attempt, periods: self.periods() };
-        (!self.is_waived()).then_some(past)
+        PastRun { started, counts_from, took, end, committed_early, attempt, periods: self.periods() }
     }
 
     /// Converts the row to a [`JobStatus`]. `holds_lock` is whether the run's session still holds its lock, which
@@ -228,9 +236,10 @@ impl Row {
             JobState::Running | JobState::Succeeded { .. } => false,
         });
         let failures = failures.or(self.tracked.failures).unwrap_or(0);
-        // `make_due` starts the count of attempts again, but not the count of failures.
+        // A waiver starts the count of attempts again, but not the count of failures.
         let failed_attempts =
             self.past_run().map_or(0, |past| past.attempt.saturating_sub((state == JobState::Running).into()));
+        let may_succeed = matches!(state, JobState::Running | JobState::Succeeded { .. });
         JobStatus {
             runs: self.runs,
             period: self.period(),
@@ -244,6 +253,7 @@ impl Row {
             has_waived_failure: self.is_for_key() && failures > failed_attempts,
             given_up,
             committed_early: given_up && self.has_committed_early(),
+            repeat_pending: may_succeed && self.is_waived() && !self.is_period_over(),
         }
     }
 }

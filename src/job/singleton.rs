@@ -409,9 +409,9 @@ impl SingletonJob {
         self
     }
 
-    /// Names the period that [`make_due`](Self::make_due) and [`mark_done`](Self::mark_done) apply to, by the time at
-    /// which it begins. Errors, alarms and [`JobStatus::period`](super::JobStatus::period) show that time. Parts of a
-    /// second are ignored.
+    /// Names the period that [`make_due`](Self::make_due), [`allow_repeat`](Self::allow_repeat) and
+    /// [`mark_done`](Self::mark_done) apply to, by the time at which it begins. Errors, alarms and
+    /// [`JobStatus::period`](super::JobStatus::period) show that time. Parts of a second are ignored.
     ///
     /// Without this option, those methods choose a period by the time of the call, so a repair that comes a day late
     /// may hit the next day's run. With it, such a repair fails with [`JobError::PeriodOver`].
@@ -419,7 +419,7 @@ impl SingletonJob {
     /// ```no_run
     /// # use diesel::MysqlConnection;
     /// # use diesel_named_lock::job::{JobError, SingletonJob};
-    /// fn repeat(conn: &mut MysqlConnection, start: std::time::SystemTime) -> Result<(), JobError> {
+    /// fn retry(conn: &mut MysqlConnection, start: std::time::SystemTime) -> Result<(), JobError> {
     ///     let made_due = SingletonJob::new("shop:interest")?.for_period(start).make_due(conn)?;
     ///     println!("{made_due}");
     ///     Ok(())

@@ -55,7 +55,7 @@ impl Snapshot {
         self.period.is_some() || self.job.as_ref().and_then(Row::flags).is_some_and(|flags| flags.is_for_period)
     }
 
-    /// Returns whether `make_due` has been called for the key since its last run started.
+    /// Returns whether the key's last run is waived.
     pub(super) fn is_key_waived(&self) -> bool {
         self.key.as_ref().is_some_and(Row::is_waived)
     }

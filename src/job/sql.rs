@@ -316,7 +316,7 @@ pub(super) fn end(rows: Rows<'_>, error: Option<&str>) -> Fragment {
     )
 }
 
-/// Stores `flags` in the row of this session's run, unless `make_due` has waived the run.
+/// Stores `flags` in the row of this session's run, unless the run has been waived.
 pub(super) fn set_flags(row: Rows<'_>, flags: u64) -> Fragment {
     sql(
         "UPDATE named_lock_ledger SET waived_run = IF(waived_run = runs, runs, ?) \
@@ -357,13 +357,24 @@ pub(super) fn count_from_now(rows: Rows<'_>) -> Fragment {
     sql("UPDATE named_lock_ledger SET counts_from = LEAST(counts_from, UTC_TIMESTAMP(6)) WHERE ?", [rows.filter()])
 }
 
-pub(super) fn make_due(rows: Rows<'_>) -> Fragment {
+pub(super) fn waive(rows: Rows<'_>) -> Fragment {
     sql("UPDATE named_lock_ledger SET waived_run = runs WHERE ?", [rows.filter()])
 }
 
-/// Like [`make_due`], but matches only rows whose run is not later than the job's run number `run`.
-pub(super) fn make_due_up_to(rows: Rows<'_>, run: u64) -> Fragment {
-    sql("? AND runs <= ?", [make_due(rows), number(run)])
+/// Like [`waive`], but matches only rows whose run is not later than the job's run number `run`.
+pub(super) fn waive_up_to(rows: Rows<'_>, run: u64) -> Fragment {
+    sql("? AND runs <= ?", [waive(rows), number(run)])
+}
+
+/// Like [`waive`], but matches only rows that show the same run as `row`. The run's number alone would not do, because
+/// it starts again when a key is removed.
+pub(super) fn waive_run(rows: Rows<'_>, row: &Row) -> Fragment {
+    sql("? AND runs = ? AND started_at = ?", [waive(rows), number(row.runs), time(row.started.0)])
+}
+
+/// Like [`waive`], but matches no row, so the server only checks the columns and the privileges.
+pub(super) fn waive_nothing(rows: Rows<'_>) -> Fragment {
+    sql("? AND FALSE", [waive(rows)])
 }
 
 /// Reads up to 500 keys whose last run is older than `before`, starting after `after_key`. For each key, the query also

@@ -162,7 +162,7 @@ impl SingletonJob {
         let lock = Some(self.lock_name()).filter(|lock| lock != self.name());
         let next_run = |row: Option<&Row>| row.map_or(1, |row| row.runs.saturating_add(1));
         let values_after = |row: Option<&Row>, can_give_up: bool| {
-            // After `make_due` for a key, the attempts that the job row counts for an interval start again too.
+            // After a waiver for a key, the attempts that the job row counts for an interval start again too.
             let retried = row.filter(|_| !snapshot.is_key_waived());
             let attempt =
                 retried.and_then(|row| Some(self.policy.next_attempt(row.reader.now.0, row.past_run()?))).unwrap_or(1);

@@ -4,18 +4,23 @@ use std::time::Duration;
 
 use diesel::connection::SimpleConnection;
 use diesel_named_lock::job::{JobError, SingletonJob};
+use serde_json::json;
 use testkit::manual::*;
 
 use crate::{fixture::*, run_as_job::Job};
 
 #[test]
-fn only_the_period_or_the_given_key_runs_once_more() {
+fn a_success_is_refused_and_the_advised_repeat_runs_only_that_period_or_key_once_more() {
     let job = Job::new();
     let lines = ["--once-per 36500d", "--once-for a", "--once-for b --lock-per-key --per-database"];
     let run = |options: &str| job.start("run", &format!("{options} true")).status();
     assert_eq!(lines.map(run), [0, 0, 0]);
     for (options, statuses) in [("", [0, 75, 75]), ("--once-for a", [75, 0, 75]), ("--once-for b", [75, 75, 0])] {
-        assert!(job.output_of("make-due", options).contains("is due again"));
+        let refused = job.start("make-due", options).finish();
+        assert_failure(&refused, 1, "has already succeeded");
+        assert_short(&refused.stderr);
+        assert_eq!(lines.map(run), [75, 75, 75]);
+        assert!(job.follow_advice(&refused.stderr, "make-due").stdout.contains("is due again"));
         assert_eq!(lines.map(run), statuses, "{options}");
     }
     assert_eq!(lines.map(run), [75, 75, 75]);
@@ -32,10 +37,51 @@ fn a_key_that_was_given_up_gets_new_attempts() {
 }
 
 #[test]
-fn a_run_in_progress_continues_and_the_job_is_due_afterwards() {
+fn advice_that_is_pasted_twice_runs_the_work_once_whatever_the_name_and_the_key() {
+    let job = Job::new();
+    for (start, key) in [("", "7"), ("-", "-it's $HOME"), ("a b|", "`x`\n|\\'\u{202e}ü1")] {
+        let (name, key) = (format!("{start}{}", job.0.name), format!("--once-for={key}"));
+        let call = |arguments: &[&str]| finish(tool_at(&job.0.url, arguments));
+        let run = |command| call(&["run", &key, "--max-attempts=1", "--", &name, command]);
+        assert_eq!(run("false").status, 1);
+        let error = run("true").stderr;
+        assert!(!error.contains("--repeat"), "{error}");
+        // The message also quotes the name and the key, whose backticks would confuse `follow_advice`.
+        let advice = error.rsplit_once("then use").expect(&error).1;
+        for statuses in [[0, 0], [1, 75]] {
+            assert_eq!([job.follow_advice(advice, "make-due").status, run("true").status], statuses, "{error}");
+        }
+    }
+}
+
+#[test]
+fn jobs_shows_a_pending_repeat_until_it_has_run_or_is_cancelled() {
+    let job = Job::new();
+    let assert_pending = |is_pending: bool| {
+        assert_eq!(job.last_run(&["repeat_pending"]), json!([is_pending]));
+        assert_eq!(job.output_of("jobs", "").contains("succeeded (repeat pending)"), is_pending);
+    };
+    job.assert_run("--once-per 36500d true", 0, "");
+    assert_pending(false);
+    job.output_of("make-due", "--repeat");
+    assert_pending(true);
+    job.assert_run("--once-per 36500d echo again", 0, "again");
+    assert_pending(false);
+
+    job.output_of("make-due", "--repeat");
+    let refused = job.start("make-due", "").finish();
+    assert_failure(&refused, 1, "a repeat is pending");
+    assert_eq!(job.follow_advice(&refused.stderr, "mark-done").status, 0);
+    assert_pending(false);
+    job.assert_run("--once-per 36500d echo again", 75, "");
+}
+
+#[test]
+fn during_a_run_only_a_repeat_is_accepted_and_the_job_is_due_afterwards() {
     let job = Job::new();
     let mut running = job.start_running("--once-per 36500d");
-    assert!(job.output_of("make-due", "").contains("once its current run has ended"));
+    assert_failure(&job.start("make-due", "").finish(), 75, "try again when that run has ended");
+    assert!(job.output_of("make-due", "--repeat").contains("once its current run has ended"));
     running.close_input();
     assert_eq!(running.status(), 0);
     job.assert_run("--once-per 36500d echo again", 0, "again");
@@ -55,11 +101,23 @@ fn a_job_or_key_that_has_never_run_is_reported_because_it_may_be_a_typo() {
 }
 
 #[test]
+fn a_job_with_only_keys_is_refused_without_a_key() {
+    let job = Job::new();
+    job.assert_run("--once-for a --max-attempts 1 false", 1, "");
+    for options in ["", "--repeat"] {
+        assert_failure(&job.start("make-due", options).finish(), 1, "add --once-for KEY");
+    }
+}
+
+#[test]
 fn without_a_key_the_message_says_that_the_keys_of_the_job_stay_as_they_are() {
     let job = Job::new();
-    job.assert_run("--once-for a true", 0, "");
+    job.assert_run("--once-for a --max-attempts 1 false", 1, "");
+    job.assert_run("--once-per 36500d false", 1, "");
     assert!(job.output_of("make-due", "").contains("add --once-for KEY"));
-    job.assert_run("--once-for a true", 75, "");
+    job.assert_run("--once-per 36500d true", 0, "");
+    assert_failure(&job.start("make-due", "").finish(), 1, "add --once-for KEY");
+    job.assert_run("--once-for a --max-attempts 1 true", 75, "");
 }
 
 #[test]
@@ -128,10 +186,12 @@ fn a_time_at_which_no_period_has_begun_is_refused() {
 }
 
 #[test]
-fn a_job_with_an_interval_refuses_a_period_and_is_made_due_without_one() {
+fn a_job_with_an_interval_refuses_a_period_and_is_repeated_without_one() {
     let job = Job::new();
     let hourly = SingletonJob::new(&job.0.name).unwrap().at_most_every(Duration::from_hours(1));
     hourly.mark_done(&mut job.0.connect()).unwrap();
     assert_failure(&job.start("make-due", "--period 2027-01-08T00:00:00Z").finish(), 1, "leave out --period");
-    assert!(job.output_of("make-due", "").contains("is due again"));
+    let refused = job.start("make-due", "").finish();
+    assert_failure(&refused, 1, "has already succeeded");
+    assert!(job.follow_advice(&refused.stderr, "make-due").stdout.contains("is due again"));
 }

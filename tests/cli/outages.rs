@@ -137,7 +137,7 @@ fn if_the_end_of_a_job_is_not_confirmed_only_a_success_is_advised_to_be_recorded
         assert_free_soon(&job.0.name);
         drop(backup);
         assert_short(&message);
-        if message.contains("`mark-done") {
+        if message.contains("`named-lock mark-done") {
             assert_eq!(job.follow_advice(&message, "mark-done").status, 0);
         }
         job.assert_run("--once-for v1 --done-exit-code 0 echo ran", 0, next_output);

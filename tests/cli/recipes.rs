@@ -241,8 +241,8 @@ fn the_job_of_the_crontab_line_runs_again_after_make_due_if_it_was_given_up_or_h
         hosts.let_minutes_pass(30);
     }
     assert_eq!(hosts.call("ROWS=given_up").stdout, "");
-    for rows in ["first", "second"] {
-        assert_eq!(finish(tool_at(&hosts.database.url, &["make-due", &hosts.database.name])).status, 0);
+    for (rows, command) in [("first", &["make-due"][..]), ("second", &["make-due", "--repeat"])] {
+        assert_eq!(finish(tool_at(&hosts.database.url, &[command, &[&hosts.database.name]].concat())).status, 0);
         hosts.assert_call(&format!("ROWS={rows}"), 0, "ping\n", rows);
         hosts.assert_call("ROWS=skipped", 0, "", rows);
     }

@@ -50,7 +50,7 @@ impl Job {
         ended.stdout
     }
 
-    fn last_run(&self, keys: &[&str]) -> Value {
+    pub fn last_run(&self, keys: &[&str]) -> Value {
         let listed: Value = serde_json::from_str(&self.start("jobs", "--json").finish().stdout).unwrap();
         keys.iter().map(|key| listed["jobs"][0][key].clone()).collect()
     }
@@ -60,11 +60,12 @@ impl Job {
         self.last_run(&["period"])[0].as_str().expect("a period").to_owned()
     }
 
-    /// Executes the command in `message` that begins with `subcommand`.
+    /// Pastes the command in `message` that calls `subcommand` into a shell.
     #[track_caller]
     pub fn follow_advice(&self, message: &str, subcommand: &str) -> Finished {
-        let options = message.split('`').find_map(|code| code.strip_prefix(subcommand)).expect(message);
-        self.start(subcommand, options).finish()
+        let start = format!("named-lock {subcommand} ");
+        let line = message.split('`').find(|code| code.starts_with(&start)).expect(message);
+        Program::start(shell(line).env("DATABASE_URL", &self.0.url)).finish()
     }
 
     pub fn let_hours_pass(&self, hours: u32) {
@@ -159,7 +160,8 @@ fn a_success_after_the_lock_was_lost_announces_the_retry() {
     lost.close_input();
     assert_eq!(lost.status(), 76);
     let stderr = lost.finish().stderr;
-    assert!(stderr.contains("the job may run again") && stderr.contains("`mark-done --period "), "{stderr}");
+    let advice = format!("`named-lock mark-done {} --period ", job.0.name);
+    assert!(stderr.contains("the job may run again") && stderr.contains(&advice), "{stderr}");
     job.assert_run("--once-per 1d echo again", 0, "again");
 }
 

@@ -95,7 +95,10 @@ fn each_feature_works_with_its_documented_grants_and_needs_all_of_them() {
         ("`fence::check`", |conn| Ok(conn.transaction(|conn| fence::check(conn, "report", 3.into()))?)),
         ("a job with a ledger", |conn| job().once_for(unique_name("key")).run(conn, |_| Ok(())).map(drop)),
         ("`status`", |conn| Ok(job().status(conn).map(|_| read_ledger(conn))?.map(drop)?)),
-        ("`make_due`", |conn| Ok(job().once_for("monday").make_due(conn).map(drop)?)),
+        ("`make_due`", |conn| {
+            job().once_for("tuesday").make_due(conn)?;
+            Ok(job().once_for(unique_name("key")).allow_repeat(conn).map(drop)?)
+        }),
         ("`remove_keys_older_than`", |conn| Ok(job().remove_keys_older_than(conn, Duration::ZERO).map(drop)?)),
     ];
     let database = database_of("54a3d8e");

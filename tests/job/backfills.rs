@@ -112,7 +112,7 @@ fn a_period_that_was_made_due_stays_due_after_a_key_with_an_interval_has_run() {
     let mut conn = database.connect();
     set_clock(&mut conn, HOUR);
     assert_runs(&daily, &mut conn);
-    job.make_due(&mut conn).unwrap();
+    job.allow_repeat(&mut conn).unwrap();
     set_clock(&mut conn, 2 * HOUR);
     assert_runs(&key.at_most_every(MINUTE), &mut conn);
     assert_runs(&daily, &mut conn);
@@ -165,7 +165,8 @@ fn a_key_recorded_without_flags_does_not_change_when_the_period_is_due() {
         assert_eq!(database.health(&job), (Some(success), 0));
         assert_eq!(read_ledger(&mut conn).unwrap()[0].status, database.status(&daily));
     }
-    job.make_due(&mut conn).unwrap();
+    assert_matches!(job.make_due(&mut conn), Err(JobError::AlreadySucceeded { .. }));
+    job.allow_repeat(&mut conn).unwrap();
     assert_runs(&daily, &mut conn);
 }
 
@@ -186,6 +187,18 @@ fn a_period_recorded_without_flags_stays_done_after_runs_for_keys() {
 }
 
 #[test]
+fn a_run_recorded_without_flags_is_made_due_only_if_it_has_failed() {
+    let database = database_with_ledger();
+    let mut conn = database.connect();
+    for succeeds in [false, true] {
+        let [job, daily, _] = jobs();
+        record_unflagged_run(&job, &mut conn, HOUR, "", succeeds);
+        assert_eq!(job.make_due(&mut conn).is_err(), succeeds);
+        assert_eq!(run(&daily.max_attempts(1), &mut conn).unwrap() != RAN, succeeds);
+    }
+}
+
+#[test]
 fn a_job_with_only_keys_updates_a_status_that_was_recorded_without_flags() {
     let (database, [job, _, key]) = (database_with_ledger(), jobs());
     let mut conn = database.connect();
@@ -201,7 +214,7 @@ fn a_job_with_only_keys_updates_a_status_that_was_recorded_without_flags() {
 }
 
 #[test]
-fn making_a_key_with_an_interval_due_runs_that_key_at_once_and_nothing_else() {
+fn repeating_a_key_with_an_interval_runs_that_key_at_once_and_nothing_else() {
     let database = database_with_ledger();
     let mut conn = database.connect();
     for schedule in [SingletonJob::once_per, SingletonJob::at_most_every] {
@@ -215,7 +228,7 @@ fn making_a_key_with_an_interval_due_runs_that_key_at_once_and_nothing_else() {
             let [nightly, key] = jobs;
             // After a backfill on the second day, that day's period has had no run yet.
             let _ = run(&nightly, &mut conn).unwrap();
-            key.make_due(&mut conn).unwrap();
+            key.allow_repeat(&mut conn).unwrap();
             let others = [nightly, job.once_for("tuesday").at_most_every(DAY)];
             for _ in ["before the key's run", "after it"] {
                 assert!(others.iter().all(|other| run(other, &mut conn).unwrap() != RAN), "{others:?}");

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use diesel::{connection::SimpleConnection, result::Error};
-use diesel_named_lock::job::{JobError, JobState};
-use testkit::{common::*, statement_failures::statement_failures};
+use diesel_named_lock::job::{JobError, JobState, SingletonJob};
+use testkit::{backend::DbConnection, common::*, statement_failures::statement_failures};
 
 use crate::database::*;
 
@@ -39,15 +39,17 @@ fn a_run_is_recorded_before_its_closure_and_a_success_together_with_its_writes()
 fn maintenance_that_returns_ok_is_committed() {
     let database = database_with_ledger();
     let mut observer = database.connect();
-    for removes in [false, true] {
+    let calls: [fn(&SingletonJob, &mut DbConnection) -> Result<bool, JobError>; 3] = [
+        |job, conn| job.make_due(conn).map(|made_due| made_due.changed),
+        |job, conn| job.allow_repeat(conn).map(|made_due| made_due.changed),
+        |job, conn| job.remove_keys_older_than(conn, Duration::ZERO).map(|removed| removed == 1),
+    ];
+    for call in calls {
         for failure in statement_failures(&database.tcp_url()) {
-            let (job, mut conn) = (job("each").once_for("key"), failure.connect());
-            assert_runs(&job, &mut observer);
-            let result = match removes {
-                true => job.remove_keys_older_than(&mut conn, Duration::ZERO).map(|removed| assert_eq!(removed, 1)),
-                false => job.make_due(&mut conn).map(|made_due| assert!(made_due.changed)),
-            };
-            if result.is_ok() {
+            let (job, mut conn) = (job("each").once_for("key").max_attempts(1), failure.connect());
+            run_and_fail(&job, &mut observer);
+            if let Ok(has_changed) = call(&job, &mut conn) {
+                assert!(has_changed);
                 assert_runs(&job, &mut observer);
             }
         }

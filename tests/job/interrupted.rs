@@ -213,8 +213,11 @@ fn an_update_of_the_ledger_that_is_interrupted_without_an_error_is_repeated() {
     proxy.interrupt_silently(2, "UPDATE named_lock_ledger");
     assert_eq!([(); 2].map(|()| run(&job, &mut conn).unwrap()), [Expected::Ran, NEVER_AGAIN]);
     proxy.interrupt_silently(2, "UPDATE named_lock_ledger");
-    job.make_due(&mut conn).unwrap();
-    assert_eq!(run(&job, &mut conn).unwrap(), RAN);
+    job.allow_repeat(&mut conn).unwrap();
+    run_and_fail(&job, &mut conn);
+    proxy.interrupt_silently(2, "UPDATE named_lock_ledger");
+    assert!(job.make_due(&mut conn).unwrap().changed);
+    assert_eq!(assert_runs(&job, &mut conn).attempt, 1);
 }
 
 #[test]
@@ -224,7 +227,7 @@ fn make_due_fails_if_every_attempt_to_write_is_interrupted_without_an_error() {
     let now = set_clock(&mut conn, Duration::ZERO);
     let daily = || job("silent").once_per(DAY);
     for (job, period) in [(job("silent").once_for(1), None), (daily(), None), (daily(), Some(now))] {
-        assert_runs(&job, &mut conn);
+        run_and_fail(&job, &mut conn);
         proxy.interrupt_silently(u32::MAX, "UPDATE named_lock_ledger");
         let error = period.into_iter().fold(job, SingletonJob::for_period).make_due(&mut conn).unwrap_err();
         assert!(error.is_transient() && error.to_string().contains("not been made due"), "{error}");

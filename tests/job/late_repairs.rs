@@ -87,7 +87,10 @@ fn at_once_and_late(test: impl Fn(Shop, fn(&mut Shop), bool)) {
 #[test]
 fn every_message_about_a_partly_committed_run_names_its_period() {
     let mut shop = Shop::new();
-    assert_eq!(shop.fail_after_commit().map(|message| advised_period(&message)), [time(Duration::ZERO); 4]);
+    for message in shop.fail_after_commit() {
+        assert_eq!(advised_period(&message), time(Duration::ZERO));
+        assert!(!message.contains("allow_repeat"), "{message}");
+    }
     assert_eq!(shop.database.status(&shop.by_name).period, Some(time(Duration::ZERO)..time(DAY)));
 }
 
@@ -149,7 +152,7 @@ fn the_advice_after_an_unrecorded_run_never_settles_the_failed_run_of_a_later_pe
 }
 
 #[test]
-fn make_due_is_refused_if_the_next_period_runs_just_before_its_write() {
+fn a_repeat_is_refused_if_the_next_period_runs_just_before_its_write() {
     let mut shop = Shop::new();
     shop.tick(0);
     let (mut operator, mut host, daily) = (shop.database.connect(), shop.database.connect(), shop.daily.clone());
@@ -158,18 +161,18 @@ fn make_due_is_refused_if_the_next_period_runs_just_before_its_write() {
     operator.set_instrumentation(before_statement(1, "UPDATE named_lock_ledger", move || {
         _ = assert_runs(&daily, &mut host)
     }));
-    let made_due = shop.by_name.clone().for_period(time(Duration::ZERO)).make_due(&mut operator);
+    let made_due = shop.by_name.clone().for_period(time(Duration::ZERO)).allow_repeat(&mut operator);
     assert_matches!(made_due, Err(JobError::PeriodOver { .. }));
     set_clock(&mut shop.conn, DAY + HOUR);
     assert_eq!(run(&shop.daily, &mut shop.conn).unwrap(), not_before(time(2 * DAY)));
 }
 
 #[test]
-fn make_due_is_refused_once_a_call_would_count_for_the_next_period() {
+fn a_repeat_is_refused_once_a_call_would_count_for_the_next_period() {
     let mut shop = Shop::new();
     shop.tick(0);
     set_clock(&mut shop.conn, DAY - SECOND);
-    let made_due = shop.by_name.clone().for_period(time(Duration::ZERO)).make_due(&mut shop.conn);
+    let made_due = shop.by_name.clone().for_period(time(Duration::ZERO)).allow_repeat(&mut shop.conn);
     assert_matches!(made_due, Err(JobError::PeriodOver { .. }));
 }
 
@@ -180,7 +183,7 @@ fn after_a_change_of_the_offset_a_period_can_be_named_by_its_old_or_its_new_star
         shop.tick(0);
         let later = shop.daily.offset(HOUR);
         assert!(!later.clone().for_period(time(start)).mark_done(&mut shop.conn).unwrap().changed);
-        later.clone().for_period(time(start)).make_due(&mut shop.conn).unwrap();
+        later.clone().for_period(time(start)).allow_repeat(&mut shop.conn).unwrap();
         assert_runs(&later, &mut shop.conn);
     }
 }

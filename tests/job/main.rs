@@ -19,6 +19,7 @@ mod long_runs;
 mod lost;
 mod machine;
 mod maintenance;
+mod make_due;
 mod mark_done;
 mod model;
 mod monitor;

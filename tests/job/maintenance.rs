@@ -1,4 +1,4 @@
-//! Tests `make_due` and `remove_keys_older_than`.
+//! Tests `make_due`, `allow_repeat` and `remove_keys_older_than`.
 
 use std::{assert_matches, time::Duration};
 
@@ -12,17 +12,18 @@ use testkit::backend::DbConnection;
 use crate::database::*;
 
 #[test]
-fn a_job_that_is_made_due_runs_once_more_and_keeps_its_history() {
+fn a_job_that_may_repeat_runs_once_more_and_keeps_its_history() {
     let database = database_with_ledger();
     let mut conn = database.connect();
     let now = set_clock(&mut conn, HOUR);
     let hourly = || job("due").at_most_every(HOUR);
     for job in [job("due").once_per(DAY), job("due").once_for(1).lock_per_key(), hourly(), hourly().once_for(1)] {
-        let unknown = job.make_due(&mut conn).unwrap();
-        assert!(!unknown.changed && !unknown.has_run && unknown.to_string().contains("spelling"), "{unknown:?}");
+        for unknown in [job.make_due(&mut conn).unwrap(), job.allow_repeat(&mut conn).unwrap()] {
+            assert!(!unknown.changed && !unknown.has_run && unknown.to_string().contains("spelling"), "{unknown:?}");
+        }
         assert_runs(&job, &mut conn);
         for changes in [true, false] {
-            let made_due = job.make_due(&mut conn).unwrap();
+            let made_due = job.allow_repeat(&mut conn).unwrap();
             assert_eq!((made_due.changed, made_due.has_run), (changes, true));
         }
         assert_eq!(database.health(&job), (Some(now), 0));
@@ -68,11 +69,12 @@ fn a_key_that_was_given_up_gets_all_its_attempts_again() {
 }
 
 #[test]
-fn a_job_that_is_made_due_while_it_runs_is_due_when_it_has_ended() {
+fn a_job_whose_repeat_is_allowed_while_it_runs_is_due_when_it_has_ended() {
     let database = database_with_ledger();
     let (mut conn, job) = (database.connect(), job("meanwhile").once_for(1));
     during_run(&job.clone().lock_per_key(), &database, || {
-        job.make_due(&mut conn).unwrap();
+        job.allow_repeat(&mut conn).unwrap();
+        assert!(database.status(&job).repeat_pending);
         assert_matches!(run(&job, &mut conn), Ok(JobOutcome::Busy(_)));
     });
     assert_runs(&job, &mut conn);

@@ -161,13 +161,29 @@ fn after_a_success_in_an_earlier_period_the_current_period_is_done() {
 }
 
 #[test]
-fn after_make_due_the_current_period_or_the_key_is_done() {
+fn a_schedule_that_differs_from_the_last_runs_is_refused_and_skips_no_period() {
+    let (database, named) = (database_with_ledger(), job("offset"));
+    let daily = named.clone().once_per(DAY).offset(6 * HOUR);
+    assert_runs(&daily, &mut connect_at(&database, 6 * HOUR));
+    let (conn, without_offset) = (&mut connect_at(&database, DAY + 3 * HOUR), named.clone().once_per(DAY));
+    for wrong in [without_offset.clone(), without_offset.for_period(time(DAY)), named.clone().once_per(HOUR)] {
+        let error = wrong.mark_done(conn).unwrap_err();
+        assert_matches!(error, JobError::OtherSchedule { period: DAY, offset, .. } if offset == 6 * HOUR);
+        assert!(error.to_string().contains("periods of 24h and an offset of 6h"), "{error}");
+        assert_short(&error.to_string());
+    }
+    assert_eq!([&daily, &named].map(|job| job.mark_done(conn).unwrap().changed), [false; 2]);
+    assert_runs(&daily, &mut connect_at(&database, DAY + 6 * HOUR));
+}
+
+#[test]
+fn after_allow_repeat_the_current_period_or_the_key_is_done() {
     let database = database_with_ledger();
     for (job, next) in [(job("period").once_per(DAY), not_before(time(2 * DAY))), (job("key").once_for(1), NEVER_AGAIN)]
     {
         run_unrecorded(&job, &database, HOUR);
         let conn = &mut connect_at(&database, DAY + HOUR);
-        job.mark_done(conn).and_then(|_| job.make_due(conn)).and_then(|_| job.mark_done(conn)).unwrap();
+        job.mark_done(conn).and_then(|_| job.allow_repeat(conn)).and_then(|_| job.mark_done(conn)).unwrap();
         assert_eq!(run(&job, conn).unwrap(), next);
     }
 }

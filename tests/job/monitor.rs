@@ -60,12 +60,12 @@ fn a_key_in_its_first_attempt_raises_no_alarm_however_long_it_takes() {
 }
 
 #[test]
-fn a_key_that_fails_after_make_due_raises_an_alarm_once_its_success_is_older_than_the_limit() {
+fn a_key_that_fails_in_a_repeat_raises_an_alarm_once_its_success_is_older_than_the_limit() {
     let database = database_with_ledger();
     let (mut conn, job) = (database.connect(), job("redo").once_for("a"));
     set_clock(&mut conn, HOUR);
     assert_runs(&job, &mut conn);
-    job.make_due(&mut conn).unwrap();
+    job.allow_repeat(&mut conn).unwrap();
     run_and_fail(&job, &mut conn);
     run_and_fail(&job, &mut conn);
     assert!(failing_keys(&mut conn, &job, DAY).is_empty());
@@ -81,7 +81,7 @@ fn the_alarm_of_a_given_up_key_outlasts_make_due_and_ends_with_a_success() {
         set_clock(&mut conn, HOUR);
         if has_succeeded_before {
             assert_runs(&job, &mut conn);
-            job.make_due(&mut conn).unwrap();
+            job.allow_repeat(&mut conn).unwrap();
         }
         run_and_fail(&job.clone().max_attempts(1), &mut conn);
         job.make_due(&mut conn).unwrap();

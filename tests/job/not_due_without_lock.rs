@@ -33,7 +33,7 @@ fn while_another_session_holds_its_lock_a_job_fails_only_if_it_is_due() {
         assert_matches!(not_due, JobOutcome::NotDue { .. });
         let elsewhere = hold_elsewhere(job.name().as_str());
         assert_eq!(run(&job, &mut conn).unwrap(), not_due);
-        job.make_due(&mut conn).unwrap();
+        job.allow_repeat(&mut conn).unwrap();
         match run(&job, &mut conn).unwrap_err() {
             JobError::OtherWorkRunning { holder, .. } | JobError::OtherKeyRunning { holder, .. } => {
                 assert_eq!(holder.unwrap().connection_id, elsewhere.id);
@@ -57,7 +57,7 @@ fn inside_a_section_over_its_lock_a_job_is_refused_only_if_it_is_due() {
     let (mut conn, job) = (database.connect(), finished_hourly_job(&database));
     assert_eq!(get_lock(&mut conn, job.name().as_str(), 0), Some(1));
     assert!(is_not_due(&run(&job, &mut conn).unwrap()));
-    job.make_due(&mut conn).unwrap();
+    job.allow_repeat(&mut conn).unwrap();
     let refused = run(&job, &mut conn);
     assert_matches!(refused, Err(JobError::Lock(NamedLockError::AlreadyHeld { .. })));
 }

@@ -212,7 +212,9 @@ fn calls_that_write_nothing_leave_no_transaction_open_without_autocommit() {
         assert_eq!(job.remove_keys_older_than(&mut conn, DAY).unwrap(), 0);
         assert_none_is_open("the removal of no key");
         reader.batch_execute("SET autocommit = 0").unwrap();
-        assert_matches!(job.make_due(&mut reader), Err(JobError::Ledger { .. }));
+        assert_matches!(job.allow_repeat(&mut reader), Err(JobError::Ledger { .. }));
+        assert_none_is_open("a refused `allow_repeat`");
+        assert_matches!(job.make_due(&mut conn), Err(JobError::RunInProgress { .. }));
         assert_none_is_open("a refused `make_due`");
     });
 }

@@ -95,7 +95,8 @@ macro_rules! borrowing_methods {
             assert!(job.given_up_keys(conn).await.unwrap().is_empty());
             assert_eq!(job.lock_name_on(conn).await.unwrap(), name);
             assert_eq!(job.remove_keys_older_than(conn, NEVER).await.unwrap(), 0);
-            key(1).make_due(conn).await.unwrap();
+            key(1).allow_repeat(conn).await.unwrap();
+            key(5).make_due(conn).await.unwrap();
             server_time(conn).await.unwrap();
 
             let next_token = async |conn: &mut _| fence::next_token(conn, &name).await;

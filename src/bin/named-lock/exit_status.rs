@@ -44,7 +44,7 @@ pub const PROGRAM_HELP: &str = "\
 Exit status (for the statuses of `run` and `doctor`, see their --help):
    0  success
    1  `holder` found no holder, `break` killed no session, `quorum` found no majority, or
-      `make-due` or `mark-done` did not find the job or the period
+      `make-due` or `mark-done` was refused (see their --help)
   64  the command line is wrong, or names no server
   69  the server can't be reached, or refused the login or a query
   74  the output can't be written

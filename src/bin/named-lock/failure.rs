@@ -1,7 +1,7 @@
 //! The error type of the program. Some of the library's errors give advice that is meant for Rust programmers, so the
 //! conversions to this type reword those errors.
 
-use std::fmt::Display;
+use std::{fmt::Display, time::Duration};
 
 use diesel_named_lock::{LockName, NamedLockError, job::JobError};
 
@@ -111,10 +111,20 @@ impl From<JobError> for Failure {
         match error {
             JobError::Lock(error) => error.into(),
             JobError::GivenUp { job, key, period, attempts, committed_early, .. } => {
-                let work = Work::new(key, period);
+                let work = Work::new(&job, key, period);
                 let reason = if committed_early { work.partly_committed() } else { work.given_up(attempts) };
                 Self::new(exit_status::NOT_ACQUIRED, format!("job `{job}` has not run: {reason}"))
             }
+            JobError::AlreadySucceeded { job, key, period, repeat_pending, .. } => Self::unchanged(format!(
+                "job `{job}` was not changed: {}",
+                Work::new(&job, key, period).already_succeeded(repeat_pending)
+            )),
+            JobError::OtherSchedule { job, period, offset, .. } => Self::unchanged(format!(
+                "job `{job}` was not changed: its last run had another schedule, `--once-per {} --offset {}`; give \
+                 that schedule, or leave out both options",
+                in_one_unit(period),
+                in_one_unit(offset)
+            )),
             JobError::NoSchedule { job, .. } => Self::unchanged(format!(
                 "job `{job}` was not changed: it has not run for a period in this database; check its name with \
                  `jobs`; for a key, add --once-for KEY; for a job without periods, leave out --period; for a new \
@@ -136,9 +146,16 @@ impl From<JobError> for Failure {
             )),
             JobError::NotRecorded { job, key, period, source, .. } => Self::unavailable(format!(
                 "job `{job}` has run and succeeded, but its ledger did not confirm that: {source}; {}",
-                Work::new(key, period).record_success()
+                Work::new(&job, key, period).record_success()
             )),
             error => Self::unavailable(error),
         }
     }
+}
+
+/// Formats `time` in the largest unit that divides it. humantime would use months, which `--once-per` refuses.
+fn in_one_unit(time: Duration) -> String {
+    let (millis, units) = (time.as_millis(), [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1000, "s")]);
+    let (size, unit) = units.into_iter().find(|&(size, _)| millis.is_multiple_of(size)).unwrap_or((1, "ms"));
+    format!("{}{unit}", millis / size)
 }

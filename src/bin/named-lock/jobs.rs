@@ -147,14 +147,16 @@ fn to_json(LedgerEntry { job, key, status, .. }: &LedgerEntry) -> Value {
         "failures": status.failures,
         "given_up": status.given_up,
         "committed_early": status.committed_early,
+        "repeat_pending": status.repeat_pending,
     })
 }
 
 fn row(LedgerEntry { job, key, status, .. }: &LedgerEntry) -> [String; 8] {
     let (state, ended, error) = describe(&status.state);
-    let given_up = match (status.given_up, status.committed_early) {
+    let note = match (status.given_up, status.committed_early) {
         (true, true) => " (given up, partly committed)",
         (true, false) => " (given up)",
+        (false, _) if status.repeat_pending => " (repeat pending)",
         (false, _) => "",
     };
     [
@@ -165,7 +167,7 @@ fn row(LedgerEntry { job, key, status, .. }: &LedgerEntry) -> [String; 8] {
         format_time(status.started),
         ended.map_or_else(String::new, |ended| format_run_time(status.started, ended)),
         format!("process {} on {}, connection {}", status.process_id, status.host, status.connection_id),
-        error.map_or_else(|| state.to_owned(), |error| format!("{state}: {}", one_line(error))) + given_up,
+        error.map_or_else(|| state.to_owned(), |error| format!("{state}: {}", one_line(error))) + note,
     ]
 }
 

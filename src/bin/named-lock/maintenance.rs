@@ -1,16 +1,12 @@
 //! The subcommands `make-due` and `mark-done`, which change whether a job or one of its keys is due.
 
-use std::{
-    fmt,
-    ops::Range,
-    time::{Duration, SystemTime, UNIX_EPOCH},
-};
+use std::time::{Duration, SystemTime};
 
 use clap::Args;
 use diesel_async::AsyncMysqlConnection;
 use diesel_named_lock::{
     LockName,
-    nonblocking::job::{JobState, LedgerCursor, SingletonJob},
+    nonblocking::job::{JobError, JobState, LedgerCursor, SingletonJob},
 };
 
 use crate::{
@@ -26,11 +22,11 @@ use crate::{
 const MAKE_DUE_HELP: &str = "\
 Exit status:
    0  the job or key is due again
-   1  nothing was changed, because no run of that job or key is recorded, or --period is not
-      the current period
+   1  nothing was changed, because the work has already succeeded, no run of that job or key is
+      recorded, the job has only keys and none is given, or --period is not the current period
   64  the command line is wrong, or names no server
   69  the server can't be reached, or refused the login or a query
-  75  nothing was changed, because an application is running the job in a transaction";
+  75  nothing was changed, because a run is in progress";
 
 const MARK_DONE_HELP: &str = "\
 Exit status:
@@ -41,14 +37,19 @@ Exit status:
   69  the server can't be reached, or refused the login or a query
   75  nothing was changed, because a run is in progress";
 
-/// Lets a job run again in its current period, or for one of its keys
+/// Lets a job that has failed run again in its current period, or for one of its keys
 ///
-/// The next `run` of the job executes its command, even if the job has already succeeded or has used up its attempts.
-/// For a period, that run must start before the period ends, and the output says when that is. This command runs
-/// nothing itself, and does not stop a run that is in progress.
+/// The next `run` of the job executes its command, even if the job has used up its attempts. For a period, that run
+/// must start before the period ends, and the output says when that is. This command runs nothing itself. It refuses
+/// work that has succeeded or is running, so it is safe if somebody else has already repaired the failure.
 #[derive(Args)]
 #[command(after_help = MAKE_DUE_HELP)]
 pub struct MakeDueOptions {
+    /// Do the work a second time, even if it has succeeded. A run in progress continues, and the job is due when it
+    /// has ended. Don't use this option after a failure, which somebody else may have repaired in the meantime
+    #[arg(long)]
+    repeat: bool,
+
     #[command(flatten)]
     target: Target,
 }
@@ -123,65 +124,34 @@ impl Target {
     }
 }
 
-/// The values of `--once-per` and `--offset`. The `Display` text has those options.
-#[derive(Clone, Copy, PartialEq)]
-struct Schedule {
-    length: Duration,
-    offset: Duration,
-}
-
-impl Schedule {
-    /// Returns the schedule that has `period`.
-    fn of(period: Range<SystemTime>) -> Option<Self> {
-        let length = period.end.duration_since(period.start).ok()?;
-        let offset = period.end.duration_since(UNIX_EPOCH).ok()?.as_nanos().checked_rem(length.as_nanos())?;
-        Some(Self { length, offset: Duration::from_nanos_u128(offset) })
-    }
-}
-
-impl fmt::Display for Schedule {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "--once-per {} --offset {}", in_one_unit(self.length), in_one_unit(self.offset))
-    }
-}
-
-/// Formats `time` in the largest unit that divides it. humantime would use months, which `--once-per` refuses.
-fn in_one_unit(time: Duration) -> String {
-    let (millis, units) = (time.as_millis(), [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1000, "s")]);
-    let (size, unit) = units.into_iter().find(|&(size, _)| millis.is_multiple_of(size)).unwrap_or((1, "ms"));
-    format!("{}{unit}", millis / size)
-}
-
-pub async fn make_due(MakeDueOptions { target }: &MakeDueOptions) -> Result<u8, Failure> {
+pub async fn make_due(MakeDueOptions { repeat, target }: &MakeDueOptions) -> Result<u8, Failure> {
     let (job, subject, mut conn) = target.open(SingletonJob::new(&target.name)?).await?;
     let Some(last) = with_response_limit(job.status(&mut conn)).await?? else {
         let text = format!("{subject} has never run in this database, so nothing was changed; `jobs` lists the runs");
         return Err(Failure::unchanged(text));
     };
-    let made_due = with_response_limit(job.make_due(&mut conn)).await??;
-    let when = if last.state == JobState::Running { "; it can run once its current run has ended" } else { "" };
-    print_line(&format!("{subject} is {made_due}{when}{}", target.reminder_of_keys(&mut conn).await?))?;
+    let reminder = target.reminder_of_keys(&mut conn).await?;
+    let made_due = match repeat {
+        true => with_response_limit(job.allow_repeat(&mut conn)).await?,
+        false => with_response_limit(job.make_due(&mut conn)).await?,
+    };
+    let made_due = made_due.map_err(|error| match error {
+        JobError::AlreadySucceeded { .. } => Failure::unchanged(format!("{}{reminder}", Failure::from(error))),
+        error => error.into(),
+    })?;
+    let is_running = *repeat && last.state == JobState::Running;
+    let when = if is_running { "; it can run once its current run has ended" } else { "" };
+    print_line(&format!("{subject} is {made_due}{when}{reminder}"))?;
     Ok(exit_status::OK)
 }
 
 pub async fn mark_done(MarkDoneOptions { once_per, offset, target }: &MarkDoneOptions) -> Result<u8, Failure> {
     let mut job = SingletonJob::new(&target.name)?;
-    let given = once_per.map(|length| Schedule { length, offset: offset.unwrap_or_default() });
-    if let Some(Schedule { length, offset }) = given {
-        job = job.once_per(length).offset(offset);
+    if let Some(period) = *once_per {
+        job = job.once_per(period).offset(offset.unwrap_or_default());
     }
     let (job, subject, mut conn) = target.open(job).await?;
-    let last = with_response_limit(job.status(&mut conn)).await??;
-    let is_new = last.is_none();
-    // A success under another schedule can count for a period of the job that has not begun, whose run is then skipped.
-    if let Some(recorded) = last.and_then(|last| Schedule::of(last.period?))
-        && given.is_some_and(|given| given != recorded)
-    {
-        return Err(Failure::unchanged(format!(
-            "{subject} was not changed: its last run had another schedule, `{recorded}`; give that schedule, or leave \
-             out both options"
-        )));
-    }
+    let is_new = with_response_limit(job.status(&mut conn)).await??.is_none();
     let marked = with_response_limit(job.mark_done(&mut conn)).await??;
     let spelling = if is_new { "; it has never run in this database, so check the spelling with `jobs`" } else { "" };
     print_line(&format!("{subject} is {marked}{spelling}{}", target.reminder_of_keys(&mut conn).await?))?;

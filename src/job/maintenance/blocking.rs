@@ -7,40 +7,87 @@ use crate::{
         blocking::{Blocking, ready},
         connection::AnyConnection,
     },
-    job::{JobError, MadeDue, MarkedDone, SingletonJob},
+    job::{JobError, MadeDue, MarkedDone, SingletonJob, make_due::Purpose},
     lock::blocking::section,
 };
 
 impl SingletonJob {
-    /// Makes the job or its key due again, so that it can run and succeed one more time. The count of attempts starts
+    /// Makes the job or its key due again after a run that has failed or was abandoned. The count of attempts starts
     /// again, so the job or key is no longer [given up](crate::job::JobStatus::given_up). The rest of the status does
     /// not change. The result shows which work is due, and whether the call has changed anything. A job or key that
     /// has never run is not affected.
     ///
+    /// **This method never leads to a second success** of the same key, period or interval. It refuses work that has
+    /// succeeded, is marked as done or is running, so it is safe if several callers repair the same failure. Only the
+    /// last run counts, so a [repeat](Self::allow_repeat) that has failed can be retried like any other run.
+    ///
     /// If the job has periods, the current period becomes due, even if it is not the one that you had in mind. To
-    /// repeat a particular period, name it with [`for_period`](Self::for_period). The period runs only if the job is
+    /// retry a particular period, name it with [`for_period`](Self::for_period). The period runs only if the job is
     /// called [before that period ends](MadeDue::call_before).
     ///
-    /// If the job has a key, only that key becomes due, and its next run does not wait for
-    /// [`at_most_every`](Self::at_most_every). A key that has failed raises an [alarm](Self::alarms) until it succeeds.
+    /// If the job has a key, only that key becomes due. Its next run waits for [`at_most_every`](Self::at_most_every)
+    /// only if the job's last run has succeeded. The key raises an [alarm](Self::alarms) until it succeeds.
     ///
-    /// This method does not acquire the lock, and does not wait for a run in progress. That run continues, and the job
-    /// is due when it has ended. But the method is refused during a `run_transaction` for the key or interval, because
-    /// that transaction has locked the ledger's row.
+    /// ```no_run
+    /// # use diesel::MysqlConnection;
+    /// # use diesel_named_lock::job::{JobError, SingletonJob};
+    /// fn retry(conn: &mut MysqlConnection, order: u64) -> Result<(), JobError> {
+    ///     match SingletonJob::new("shop:refunds")?.once_for(order).make_due(conn) {
+    ///         Ok(made_due) => println!("order {order} is {made_due}"),
+    ///         Err(JobError::AlreadySucceeded { .. }) => println!("order {order} is already refunded"),
+    ///         Err(error) => return Err(error),
+    ///     }
+    ///     Ok(())
+    /// }
+    /// ```
     ///
-    /// The account needs the `UPDATE` privilege on the ledger. Like a run, this method commits the open transaction of
-    /// a session without autocommit.
+    /// This method does not acquire the lock. It waits only if a `run_transaction` starts during the call, and locks
+    /// the ledger's row first. The account needs the `UPDATE` privilege on the ledger. Like a run, this method commits
+    /// the open transaction of a session without autocommit.
     ///
     /// # Errors
     ///
-    /// Returns [`JobError::RunInProgress`], [`JobError::OutdatedLedger`] or any error of [`status`](Self::status).
-    /// Returns [`JobError::Ledger`] if the write did not happen. Inside a transaction, returns
+    /// Returns [`JobError::AlreadySucceeded`] if the work is done. The ledger does not know the length of an interval,
+    /// so without `at_most_every`, any success counts as one in the current interval. Returns
+    /// [`JobError::RunInProgress`] during a run, and [`JobError::NoSchedule`] if you give no key for a job that has run
+    /// only for keys.
+    ///
+    /// Returns [`JobError::OutdatedLedger`] or any error of [`status`](Self::status), and [`JobError::Ledger`] if the
+    /// write did not happen. Inside a transaction, returns
     /// [`OpenTransaction`](crate::NamedLockError::OpenTransaction).
     ///
     /// With `for_period`, returns [`JobError::PeriodOver`] or [`JobError::UnknownPeriod`] unless that period is the
-    /// current one, and [`JobError::NoSchedule`] if neither the job's options nor the ledger show its periods.
+    /// current one, and `NoSchedule` if neither the job's options nor the ledger show its periods. `PeriodOver` is also
+    /// returned if the failed run counts for a later period, after a change of the server's clock or of the offset.
     pub fn make_due<C: AnyConnection>(&self, conn: &mut C) -> Result<MadeDue, JobError> {
-        ready(self.waive_last_run::<Blocking, C>(conn))
+        ready(self.waive_last_run::<Blocking, C>(conn, Purpose::Retry))
+    }
+
+    /// Like [`make_due`](Self::make_due), but also for work that has succeeded, so that **the work is done twice**. Use
+    /// this method if a successful run has produced a wrong result. Don't use it after a failure, because somebody else
+    /// may have retried the work in the meantime.
+    ///
+    /// The status shows [`repeat_pending`](crate::job::JobStatus::repeat_pending) until the next run starts. To cancel
+    /// the repeat, call [`mark_done`](Self::mark_done). The repeat of a key's success does not wait for
+    /// [`at_most_every`](Self::at_most_every).
+    ///
+    /// A run in progress continues, and the job is due when that run has ended. But the method is refused during a
+    /// `run_transaction` for the key or interval, because that transaction has locked the ledger's row.
+    ///
+    /// ```no_run
+    /// # use diesel::MysqlConnection;
+    /// # use diesel_named_lock::job::{JobError, SingletonJob};
+    /// # fn rebuild(conn: &mut MysqlConnection) -> Result<(), JobError> {
+    /// SingletonJob::new("shop:report")?.once_for("2026-11-24").allow_repeat(conn)?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of [`make_due`](Self::make_due), except for [`JobError::AlreadySucceeded`].
+    pub fn allow_repeat<C: AnyConnection>(&self, conn: &mut C) -> Result<MadeDue, JobError> {
+        ready(self.waive_last_run::<Blocking, C>(conn, Purpose::Repeat))
     }
 
     /// Records a success without running anything, whatever the job's attempts and backoff. This also ends the alarm
@@ -57,7 +104,7 @@ impl SingletonJob {
     /// |---|---|
     /// | has failed, or was abandoned | the period or interval of that run, so that a later one is still due |
     /// | has succeeded, and has ended in the current period or interval | nothing, so it is safe to repeat the call |
-    /// | has succeeded earlier or was then [made due](Self::make_due), or there is none | the current period or interval |
+    /// | has succeeded earlier, [may be repeated](Self::allow_repeat), or there is none | the current period or interval |
     ///
     /// The ledger knows the periods of the last run, so the job needs [`once_per`](Self::once_per) only if it has never
     /// run for a period. The ledger does not know the length of an interval, so without
@@ -84,8 +131,10 @@ impl SingletonJob {
     ///
     /// Returns [`JobError::RunInProgress`] during a run of the job or key, and
     /// [`Timeout`](crate::NamedLockError::Timeout) if other work holds the job's lock. Both are transient. Returns
-    /// [`JobError::NoSchedule`] if the job has no key, and neither its options nor the ledger show its schedule. The
-    /// other errors are those of [`make_due`](Self::make_due) and of a section.
+    /// [`JobError::NoSchedule`] if the job has no key, and neither its options nor the ledger show its schedule.
+    /// Returns [`JobError::OtherSchedule`] if its `once_per` or `offset` differs from that of its last period, unless
+    /// `for_period` names that period. The other errors are those of [`allow_repeat`](Self::allow_repeat) and of a
+    /// section.
     pub fn mark_done<C: AnyConnection>(&self, conn: &mut C) -> Result<MarkedDone, JobError> {
         let lock = ready(self.prepare_mark::<Blocking, C>(conn))?;
         let mut active = section::enter(conn, &lock)?;

@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use crate::{
     driver::{connection::nonblocking::AnyConnection, nonblocking::Nonblocking},
-    job::{JobError, MadeDue, MarkedDone, nonblocking::SingletonJob},
+    job::{JobError, MadeDue, MarkedDone, make_due::Purpose, nonblocking::SingletonJob},
     lock::nonblocking::{
         cancel::{disarm_poison, poison_on_drop},
         section,
@@ -12,13 +12,13 @@ use crate::{
 };
 
 impl SingletonJob {
-    /// Names the period that [`make_due`](Self::make_due) and [`mark_done`](Self::mark_done) apply to. See the blocking
+    /// Names the period that a repair, such as [`make_due`](Self::make_due), applies to. See the blocking
     /// [`SingletonJob::for_period`](crate::job::SingletonJob::for_period) for details.
     pub fn for_period(self, start: impl Into<SystemTime>) -> Self {
         Self(self.0.for_period(start))
     }
 
-    /// Makes the job or its key due again. See the blocking
+    /// Makes the job or its key due again, unless its work has succeeded or is running. See the blocking
     /// [`SingletonJob::make_due`](crate::job::SingletonJob::make_due) for details.
     ///
     /// If the future is dropped before it completes, the connection is closed.
@@ -26,13 +26,29 @@ impl SingletonJob {
     /// # Errors
     ///
     /// Returns the same errors as the blocking version.
-    #[expect(clippy::manual_async_fn, reason = "`Send` is part of the signature, also for generic callers")]
     pub fn make_due<C: AnyConnection>(&self, conn: &mut C) -> impl Future<Output = Result<MadeDue, JobError>> + Send {
-        async move {
-            let mut conn = poison_on_drop(conn);
-            let result = self.0.waive_last_run::<Nonblocking, C>(&mut conn).await;
-            disarm_poison(conn, result)
-        }
+        self.waive_last_run(conn, Purpose::Retry)
+    }
+
+    /// Makes the job or its key due again even if it has succeeded, so that **the work is done twice**. See the
+    /// blocking [`SingletonJob::allow_repeat`](crate::job::SingletonJob::allow_repeat) for details.
+    ///
+    /// If the future is dropped before it completes, the connection is closed.
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as the blocking version.
+    pub fn allow_repeat<C: AnyConnection>(
+        &self,
+        conn: &mut C,
+    ) -> impl Future<Output = Result<MadeDue, JobError>> + Send {
+        self.waive_last_run(conn, Purpose::Repeat)
+    }
+
+    async fn waive_last_run<C: AnyConnection>(&self, conn: &mut C, purpose: Purpose) -> Result<MadeDue, JobError> {
+        let mut conn = poison_on_drop(conn);
+        let result = self.0.waive_last_run::<Nonblocking, C>(&mut conn, purpose).await;
+        disarm_poison(conn, result)
     }
 
     /// Records a success without running anything. See the blocking

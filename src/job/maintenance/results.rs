@@ -1,17 +1,18 @@
-//! The results of `make_due` and `mark_done`.
+//! The results of `make_due`, `allow_repeat` and `mark_done`.
 
 use std::{fmt, ops::Range, time::SystemTime};
 
 use crate::timestamp::format_time;
 
-/// The result of [`SingletonJob::make_due`](crate::job::SingletonJob::make_due): the work that is now due.
+/// The result of [`SingletonJob::make_due`](crate::job::SingletonJob::make_due) and
+/// [`allow_repeat`](crate::job::SingletonJob::allow_repeat): the work that is now due.
 ///
 /// The `Display` text is a phrase without the job's name, such as `due again`. For a job with periods, it also says by
 /// when the job must be called.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MadeDue {
-    /// Whether the call has changed the ledger. If not, the work has had no run, or was already made due.
+    /// Whether the call has changed the ledger. If not, the work has had no run, or was already due.
     pub changed: bool,
     /// Whether the ledger has a run of the job or key. If not, its name may be misspelt, or the database may be wrong.
     pub has_run: bool,

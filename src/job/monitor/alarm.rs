@@ -130,7 +130,7 @@ fn key_alarm(LedgerEntry { key, status, .. }: LedgerEntry, earliest: SystemTime)
         // get old, a key that is retried more often than the limit would never be reported.
         _ => true,
     };
-    // `make_due` erases the flag that shows whether the key was given up. Nothing may ever call the job for that key
+    // A waiver erases the flag that shows whether the key was given up. Nothing may ever call the job for that key
     // again, so the alarm must last.
     let is_failing = status.has_waived_failure || is_overdue && status.last_success < Some(earliest);
     is_failing.then_some(Alarm::KeyFailing { key, status })

@@ -58,17 +58,24 @@ impl Sequence {
         self.set_clocks();
         match self.random.u8(..20) {
             0..11 => self.call(),
-            11..15 => {
+            11..14 => {
                 let target = self.target();
                 self.note(format!("mark_done {target:?}"));
                 assert_eq!(self.site.mark_done(&mut self.conn, target), self.model.mark_done(target));
             }
-            15..19 => {
+            step @ 14..19 => {
                 let mut target = self.target();
+                // An operator may forget the key.
+                target.key = target.key.filter(|_| self.model.kind != Kind::Keys || self.random.u8(..5) > 0);
                 // Until a job has run for a period, only its options show that the call is not for its last key.
                 target.has_schedule |= self.model.job.last.is_none() && target.period.is_none();
-                self.note(format!("make_due {target:?}"));
-                assert_eq!(self.site.make_due(&mut self.conn, target), self.model.make_due(target));
+                if step < 17 {
+                    self.note(format!("make_due {target:?}"));
+                    assert_eq!(self.site.make_due(&mut self.conn, target), self.model.make_due(target));
+                } else {
+                    self.note(format!("allow_repeat {target:?}"));
+                    assert_eq!(self.site.allow_repeat(&mut self.conn, target), self.model.allow_repeat(target));
+                }
             }
             _ => {
                 let age = self.random.choice([Duration::ZERO, HOUR, 2 * DAY]).unwrap();
@@ -123,7 +130,7 @@ impl Sequence {
         }
     }
 
-    /// Calls the job, and sometimes tries both repairs during its run.
+    /// Calls the job, and sometimes tries each repair during its run.
     fn call(&mut self) {
         let (key, work, repairs) = (self.key(), self.work(), self.random.u8(..6) == 0);
         let has_key_lock = key.is_some() && self.model.kind != Kind::KeysWithInterval && self.random.bool();
@@ -136,13 +143,14 @@ impl Sequence {
             repairs.then_some(target)
         ));
 
-        let can_make_due = !work.is_in_transaction || self.model.period(key, now).is_some();
+        let can_repeat = !work.is_in_transaction || self.model.period(key, now).is_some();
         let called = self.site.call(&mut self.conn, &job, now, work, || {
             if repairs {
                 assert_eq!(self.site.mark_done(&mut self.other, target), Err(Refusal::RunInProgress));
+                assert_eq!(self.site.make_due(&mut self.other, target), Err(Refusal::RunInProgress));
                 assert_eq!(
-                    self.site.make_due(&mut self.other, target),
-                    can_make_due.ok_or(Refusal::RunInProgress).map(|()| true)
+                    self.site.allow_repeat(&mut self.other, target),
+                    can_repeat.ok_or(Refusal::RunInProgress).map(|()| true)
                 );
             }
         });
@@ -155,8 +163,8 @@ impl Sequence {
             Run { started: now, ended: now + work.took, end: work.end, is_partly_committed },
             attempt,
         );
-        if repairs && can_make_due {
-            self.model.make_due(target).unwrap();
+        if repairs && can_repeat {
+            self.model.allow_repeat(target).unwrap();
         }
         self.model.now += work.took;
         self.charges += i64::from(!work.is_in_transaction || work.commits || work.end == End::Succeeded);
@@ -174,7 +182,8 @@ impl Sequence {
             let (own, is_summary) = (model.history(key), key.is_none() && model.kind == Kind::Keys);
             let expected = own.last.map(|run| {
                 let is_given_up = !is_summary && own.is_given_up(model.retries);
-                (run.started, model.period(key, run.started), run.end, own.last_success, is_given_up)
+                let period = model.period(key, run.started);
+                (run.started, period, run.end, own.last_success, is_given_up, model.is_repeat_pending(key))
             });
             let (status, failures) =
                 status(other, &key.map_or(whole.clone(), |key| site.by_name.clone().once_for(key))).unzip();

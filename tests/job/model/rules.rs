@@ -67,6 +67,7 @@ pub enum Refusal {
     PeriodOver,
     UnknownPeriod,
     RunInProgress,
+    AlreadySucceeded,
 }
 
 #[derive(Debug, PartialEq)]
@@ -124,7 +125,7 @@ impl History {
         self.was_made_due_after_failure |= self.failures > 0;
     }
 
-    /// Returns the last run, unless `make_due` has been called since.
+    /// Returns the last run, unless `make_due` or `allow_repeat` has been called since.
     fn binding_run(&self) -> Option<Run> {
         self.last.filter(|_| !self.is_made_due)
     }
@@ -144,6 +145,10 @@ impl History {
 
     fn next_attempt(&self, retries: Retries) -> u64 {
         self.retry(retries).map_or(1, |_| self.attempt + 1)
+    }
+
+    fn has_succeeded(&self) -> bool {
+        self.last.is_some_and(|run| run.end == End::Succeeded)
     }
 
     pub fn is_given_up(&self, retries: Retries) -> bool {
@@ -168,7 +173,9 @@ impl Model {
     pub fn call(&self, key: Option<&str>) -> Call {
         let (own, period) = (self.history(key), self.period(key, self.now));
         let Some(last) = own.binding_run().filter(|run| self.period(key, run.started) == period) else {
-            return match self.end_of_interval().filter(|&end| end > self.now && !own.is_made_due) {
+            // Only a repeat may follow another key's success within the interval.
+            let may_be_early = own.is_made_due && (own.has_succeeded() || !self.job.has_succeeded());
+            return match self.end_of_interval().filter(|&end| end > self.now && !may_be_early) {
                 Some(end) => Call::NotDue { has_succeeded: false, next: Some(end) },
                 None => Call::Runs { attempt: 1, period },
             };
@@ -218,7 +225,37 @@ impl Model {
     }
 
     /// Returns whether the call changes anything.
-    pub fn make_due(&mut self, Target { key, period, has_schedule }: Target) -> Result<bool, Refusal> {
+    pub fn make_due(&mut self, target @ Target { key, period, has_schedule }: Target) -> Result<bool, Refusal> {
+        let own = self.history(key);
+        let Some(success) = own.last.filter(|_| own.has_succeeded() && !self.lacks_key(key)) else {
+            return self.allow_repeat(target);
+        };
+        let is_meant = match self.period(key, success.started) {
+            Some(start) => start == period.unwrap_or(period_of(self.now)),
+            None => key.is_some() || !has_schedule || self.now < success.started + LENGTH,
+        };
+        match (is_meant, period) {
+            (true, _) => Err(Refusal::AlreadySucceeded),
+            (false, Some(_)) => self.allow_repeat(target),
+            (false, None) => Ok(false),
+        }
+    }
+
+    fn lacks_key(&self, key: Option<&str>) -> bool {
+        self.kind == Kind::Keys && key.is_none() && self.job.last.is_some()
+    }
+
+    pub fn is_repeat_pending(&self, key: Option<&str>) -> bool {
+        let own = self.history(key);
+        let is_current = |run: Run| self.period(key, run.started) == self.period(key, self.now);
+        own.is_made_due && own.has_succeeded() && own.last.is_some_and(is_current)
+    }
+
+    /// Returns whether the call changes anything.
+    pub fn allow_repeat(&mut self, Target { key, period, has_schedule }: Target) -> Result<bool, Refusal> {
+        if self.lacks_key(key) {
+            return Err(Refusal::NoSchedule);
+        }
         if let Some(start) = period {
             let is_last = self.is_last_period(start, has_schedule)?;
             if start != period_of(self.now) {

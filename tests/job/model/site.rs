@@ -20,8 +20,9 @@ pub struct Work {
     pub keeps_session: bool,
 }
 
-/// The last run of a job or key: its start, its period, its end, the last success, and whether it is given up.
-pub type Status = (Duration, Option<Duration>, End, Option<Duration>, bool);
+/// The last run of a job or key: its start, its period, its end, the last success, whether it is given up, and whether
+/// a repeat is pending.
+pub type Status = (Duration, Option<Duration>, End, Option<Duration>, bool, bool);
 
 pub struct Site {
     pub database: Database,
@@ -46,6 +47,7 @@ fn refusal(error: JobError) -> Refusal {
         JobError::PeriodOver { .. } => Refusal::PeriodOver,
         JobError::UnknownPeriod { .. } => Refusal::UnknownPeriod,
         JobError::RunInProgress { .. } => Refusal::RunInProgress,
+        JobError::AlreadySucceeded { .. } => Refusal::AlreadySucceeded,
         error => panic!("{error}"),
     }
 }
@@ -133,6 +135,10 @@ impl Site {
         self.target(target).make_due(conn).map(|made_due| made_due.changed).map_err(refusal)
     }
 
+    pub fn allow_repeat(&self, conn: &mut DbConnection, target: Target) -> Result<bool, Refusal> {
+        self.target(target).allow_repeat(conn).map(|made_due| made_due.changed).map_err(refusal)
+    }
+
     pub fn mark_done(&self, conn: &mut DbConnection, target: Target) -> Result<Mark, Refusal> {
         let marked = self.target(target).mark_done(conn).map_err(refusal)?;
         assert_eq!(marked.key.as_deref(), target.key);
@@ -159,7 +165,7 @@ pub fn status(conn: &mut DbConnection, job: &SingletonJob) -> Option<(Status, u6
         state => panic!("{state:?}"),
     };
     let (started, success) = (since_midnight(status.started), status.last_success.map(since_midnight));
-    Some(((started, start_of(status.period), end, success, status.given_up), status.failures))
+    Some(((started, start_of(status.period), end, success, status.given_up, status.repeat_pending), status.failures))
 }
 
 pub fn alarms(conn: &mut DbConnection, job: &SingletonJob) -> Vec<Alarm> {

@@ -91,7 +91,7 @@ fn a_backfill_that_ends_during_a_run_neither_waits_nor_makes_the_run_fail() {
 }
 
 #[test]
-fn make_due_does_not_wait_and_is_refused_unless_the_run_is_for_a_period() {
+fn repairs_do_not_wait_and_are_refused_apart_from_the_repeat_of_a_period() {
     let (database, has_snapshot_isolation) = (database_with_invoices(), conflicts::has_snapshot_isolation());
     for (index, running) in job_of_each_kind().into_iter().enumerate() {
         let (mut conn, is_for_period) = (database.connect(), index == 0);
@@ -100,7 +100,8 @@ fn make_due_does_not_wait_and_is_refused_unless_the_run_is_for_a_period() {
         }
         let outcome = running.run_transaction(&mut conn, |conn| {
             assert_eq!(invoices(&running, conn), 0, "this read takes the transaction's snapshot");
-            let made_due = running.make_due(&mut impatient(&database)).map(drop);
+            assert_matches!(running.make_due(&mut impatient(&database)), Err(JobError::RunInProgress { .. }));
+            let made_due = running.allow_repeat(&mut impatient(&database)).map(drop);
             if is_for_period {
                 return made_due;
             }

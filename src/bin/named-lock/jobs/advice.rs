@@ -1,12 +1,20 @@
-//! Words the advice for a run that needs a repair. Each command in the advice names the run's key or period, so that it
-//! can't apply to a later run if the user follows the advice late.
+//! Words the advice for a run that needs a repair. Each command in the advice can be pasted into a shell. It names the
+//! run's key or period, so that it can't apply to a later run if the user follows the advice late.
 
 use std::{fmt, ops::Range, time::SystemTime};
 
-use super::format_time;
+use diesel_named_lock::LockName;
 
-/// The work that a run was for. The `Display` text names that work.
-pub enum Work {
+use super::format_time;
+use crate::output::monitoring_line;
+
+/// The work that a run was for. The `Display` text names that work, without the job.
+pub struct Work {
+    job: LockName,
+    unit: Unit,
+}
+
+enum Unit {
     Key(String),
     /// The period that begins at this time.
     Period(SystemTime),
@@ -15,8 +23,9 @@ pub enum Work {
 }
 
 impl Work {
-    pub fn new(key: Option<String>, period: Option<Range<SystemTime>>) -> Self {
-        key.map(Self::Key).or(period.map(|period| Self::Period(period.start))).unwrap_or(Self::Interval)
+    pub fn new(job: &LockName, key: Option<String>, period: Option<Range<SystemTime>>) -> Self {
+        let unit = key.map(Unit::Key).or(period.map(|period| Unit::Period(period.start))).unwrap_or(Unit::Interval);
+        Self { job: job.clone(), unit }
     }
 
     /// Returns the risk and the advice for a command that has succeeded, but whose success may be missing from the
@@ -40,30 +49,53 @@ impl Work {
         )
     }
 
-    fn commands(&self, subcommands: &[&str]) -> String {
-        let (option, limit) = match self {
-            Self::Key(key) => (format!(" --once-for={}", shell_word(key)), ""),
-            Self::Period(start) => (format!(" --period {}", format_time(*start)), ""),
-            Self::Interval => (String::new(), " before the next run is due"),
+    /// Says why `make-due` has refused this work. This is the only advice that may name `--repeat`, because after a
+    /// failure, two people who both follow it would do the work twice.
+    pub fn already_succeeded(&self, repeat_pending: bool) -> String {
+        let (advice, subcommand) = match repeat_pending {
+            true => ("and a repeat is pending; to cancel the repeat", "mark-done"),
+            false => ("so it needs no retry; only if you want its work done twice", "make-due --repeat"),
         };
-        Vec::from_iter(subcommands.iter().map(|subcommand| format!("`{subcommand}{option}`"))).join(" or ") + limit
+        format!("{self} has already succeeded, {advice}, use {}", self.commands(&[subcommand]))
+    }
+
+    fn commands(&self, subcommands: &[&str]) -> String {
+        let (option, limit) = match &self.unit {
+            Unit::Key(key) => (format!(" --once-for={}", shell_word(key)), ""),
+            Unit::Period(start) => (format!(" --period {}", format_time(*start)), ""),
+            Unit::Interval => (String::new(), " before the next run is due"),
+        };
+        let name = shell_word(self.job.as_str());
+        let arguments = match self.job.as_str().starts_with('-') {
+            true => format!("{option} -- {name}"),
+            false => format!(" {name}{option}"),
+        };
+        let commands = subcommands.iter().map(|subcommand| format!("`named-lock {subcommand}{arguments}`"));
+        Vec::from_iter(commands).join(" or ") + limit
     }
 }
 
 impl fmt::Display for Work {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Key(key) => write!(f, "key {key:?}"),
-            Self::Period(start) => write!(f, "period {}", format_time(*start)),
-            Self::Interval => write!(f, "its last run"),
+        match &self.unit {
+            Unit::Key(key) => write!(f, "key {key:?}"),
+            Unit::Period(start) => write!(f, "period {}", format_time(*start)),
+            Unit::Interval => write!(f, "its last run"),
         }
     }
 }
 
 /// Quotes `text` for a POSIX shell, unless it needs no quotes.
 fn shell_word(text: &str) -> String {
-    match text.chars().all(|c| c.is_ascii_alphanumeric() || "-_.:/".contains(c)) {
-        true => text.to_owned(),
-        false => format!("'{}'", text.replace('\'', r"'\''")),
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.:/".contains(&byte);
+    if text.bytes().all(is_plain) {
+        text.to_owned()
+    } else if monitoring_line(text) == text && !text.contains('`') {
+        format!("'{}'", text.replace('\'', r"'\''"))
+    } else {
+        // The output would escape a character in a way that the shell does not undo, or a backtick would seem to end
+        // the command. So use the shell's own escapes.
+        let escape = |byte| if is_plain(byte) { char::from(byte).to_string() } else { format!(r"\{byte:03o}") };
+        format!("$'{}'", String::from_iter(text.bytes().map(escape)))
     }
 }

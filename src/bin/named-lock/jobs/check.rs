@@ -41,17 +41,18 @@ async fn judge(server: &ServerOptions, name: &LockName, limit: Duration) -> Resu
         }
         None => "has no recorded success".to_owned(),
     };
-    Ok((status, format!("{word}: job `{name}` {success}{}", summarize(&health.alarms))))
+    Ok((status, format!("{word}: job `{name}` {success}{}", summarize(name, &health.alarms))))
 }
 
 /// The number of alarms that the line quotes. Monitoring systems cut off a long line.
 const QUOTED_ALARMS: usize = 3;
 
 /// Describes the alarms that the time of the job's last success does not explain.
-fn summarize(alarms: &[Alarm]) -> String {
+fn summarize(name: &LockName, alarms: &[Alarm]) -> String {
     let mut alarms =
         alarms.iter().filter(|alarm| !matches!(alarm, Alarm::NeverRan { .. } | Alarm::NoRecentSuccess { .. }));
-    let quoted: String = alarms.by_ref().take(QUOTED_ALARMS).map(|alarm| format!("; {}", describe(alarm))).collect();
+    let quoted: String =
+        alarms.by_ref().take(QUOTED_ALARMS).map(|alarm| format!("; {}", describe(name, alarm))).collect();
     match alarms.count() {
         0 => quoted,
         more => format!("{quoted}; further keys with an alarm: {more}"),
@@ -59,10 +60,12 @@ fn summarize(alarms: &[Alarm]) -> String {
 }
 
 /// Returns the alarm's text, with advice for this program instead of advice for Rust programmers.
-fn describe(alarm: &Alarm) -> String {
+fn describe(name: &LockName, alarm: &Alarm) -> String {
     match alarm {
-        Alarm::CommittedEarly { period, .. } => Work::new(None, period.clone()).partly_committed(),
-        Alarm::KeyGivenUp { key, status, .. } if status.committed_early => Work::Key(key.clone()).partly_committed(),
+        Alarm::CommittedEarly { period, .. } => Work::new(name, None, period.clone()).partly_committed(),
+        Alarm::KeyGivenUp { key, status, .. } if status.committed_early => {
+            Work::new(name, Some(key.clone()), None).partly_committed()
+        }
         alarm => alarm.to_string(),
     }
 }

@@ -62,7 +62,7 @@ impl Attempt<'_> {
         }
         let mut has_command_failed = false;
         let outcome = job.run_with(conn, async |conn, run| {
-            self.job_work.get_or_init(|| Work::new(run.key.clone(), run.period.clone()));
+            self.job_work.get_or_init(|| Work::new(job.name(), run.key.clone(), run.period.clone()));
             self.run(conn, lock.names()[0].clone(), job::variables(Some(&run))).await?;
             let status = self.command_outcome.as_ref().ok_or_else(|| Failure::disconnected(job.name()))?.exit_status();
             has_command_failed = status != exit_status::OK;
