@@ -54,12 +54,13 @@ fn an_upgrade_keeps_every_row_of_each_release() {
 }
 
 /// The fixtures in `tests/formats/written`, each with the format of its tables.
-const WRITTEN: [(&str, &str); 5] = [
+const WRITTEN: [(&str, &str); 6] = [
     ("491ff8d", "491ff8d"),
     ("915f84b", "915f84b"),
     ("54a3d8e", "54a3d8e"),
     ("82f2043", "82727cb"),
     ("mixed", "82727cb"),
+    ("0.7.0", "3dce7fb"),
 ];
 
 const HOUR: Duration = Duration::from_hours(1);
@@ -107,11 +108,12 @@ fn status_text(status: &JobStatus) -> String {
 fn due_text(job: &SingletonJob, conn: &mut DbConnection) -> String {
     // This is hour 32 of the fixtures, shortly after their last run.
     conn.batch_execute("SET timestamp = 1900137600").unwrap();
-    match job.run_with(conn, |_, run| Ok::<_, JobError>(run.attempt)).unwrap() {
-        JobOutcome::Ran(attempt) => format!("now, as attempt {attempt}"),
-        JobOutcome::NotDue { next: Some(next), .. } => humantime::format_rfc3339_micros(next).to_string(),
-        JobOutcome::NotDue { next: None, .. } => "never".to_owned(),
-        busy => panic!("{busy:?}"),
+    match job.run_with(conn, |_, run| Ok::<_, JobError>(run.attempt)) {
+        Ok(JobOutcome::Ran(attempt)) => format!("now, as attempt {attempt}"),
+        Ok(JobOutcome::NotDue { next: Some(next), .. }) => humantime::format_rfc3339_micros(next).to_string(),
+        Ok(JobOutcome::NotDue { next: None, .. }) => "never".to_owned(),
+        Err(JobError::GivenUp { committed_early: true, .. }) => "after a repair of its partial commit".to_owned(),
+        other => panic!("{other:?}"),
     }
 }
 
