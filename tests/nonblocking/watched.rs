@@ -19,7 +19,7 @@ use testkit::{
     nonblocking::{LONG, bb8_of, connect, id, until},
     proxy::Proxy,
 };
-use tokio::time::timeout;
+use tokio::{runtime, time::timeout};
 
 const PING_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -191,4 +191,15 @@ async fn a_guard_inside_spawn_blocking_keeps_its_lock_after_the_caller_is_cancel
     assert_eq!(holder(&name), Some(session));
     finish.send(()).unwrap();
     until("the lock to be free", || holder(&name).is_none()).await;
+}
+
+#[test]
+fn a_watched_guard_is_lost_if_its_runtime_is_dropped_before_the_first_ping() {
+    let (name, runtime) =
+        (unique_name("no_ping"), runtime::Builder::new_current_thread().enable_all().build().unwrap());
+    // This runtime polls no other task once the future of `block_on` is ready.
+    let watched = runtime.block_on(async { acquire(&name, NEVER).await.keep_alive(PING_INTERVAL).await.unwrap() });
+    drop(runtime);
+    assert_free_soon(&name);
+    assert!(watched.is_lost());
 }

@@ -11,6 +11,7 @@ use std::{
     time::Duration,
 };
 
+use scopeguard::ScopeGuard;
 use tokio::{
     sync::{Notify, oneshot},
     task::JoinHandle,
@@ -54,6 +55,7 @@ use crate::{
 ///
 /// * If the session was killed, the server has shut down, or the connection was closed, the loss is noticed within one
 ///   ping interval.
+/// * If the runtime that sends the pings is shut down, the lock counts as lost at once.
 /// * In a network partition, the loss is noticed when a ping reaches its [time
 ///   limit](crate::docs::nonblocking#time-limits). At the latest, the lock counts as lost after the [idle
 ///   limit](crate::docs::guards#the-idle-limit), because the server may then grant the lock to another session. If
@@ -88,27 +90,30 @@ pub(crate) async fn keep_alive<G: Watchable>(
     let (guard, watch) = watch_guard::<Nonblocking, _, G>(guard, interval, &names, connection_id).await?;
     let watch = Arc::new(Watch::new(watch));
     let (stop_sender, stop_receiver) = oneshot::channel();
-    let task = tokio::spawn(ping_until_stopped(guard, watch.clone(), interval, stop_receiver));
+    // Mark the lock as lost unless the pings are stopped normally. Even a panic during a ping counts as a loss, because
+    // no further pings would be sent. The task can't do this itself, because a runtime that shuts down may drop the
+    // task before its first poll.
+    let mark_lost_on_drop = scopeguard::guard(watch.clone(), |watch| watch.mark_lost());
+    let task = tokio::spawn(ping_until_stopped(mark_lost_on_drop, guard, interval, stop_receiver));
     Ok(WatchedGuard { watch, names, connection_id, stop_sender, task })
 }
 
 /// Pings the guard's session until the sender of `stop_receiver` is dropped, and then returns the guard. If the lock is
 /// lost, the pings end early, and the session is killed before the guard is returned.
 async fn ping_until_stopped<G: Watchable>(
+    mark_lost_on_drop: ScopeGuard<Arc<Watch>, impl FnOnce(Arc<Watch>)>,
     mut guard: G,
-    watch: Arc<Watch>,
     interval: Duration,
     mut stop_receiver: oneshot::Receiver<()>,
 ) -> G {
-    // Mark the lock as lost unless the loop is stopped normally. Even a panic during a ping counts as a loss, because
-    // no further pings would be sent.
-    let mark_lost_on_drop = scopeguard::guard(watch.clone(), |watch| watch.mark_lost());
+    // Locals are dropped before parameters, so the loss is reported before `guard` frees the lock.
+    let (watch, mark_lost_on_drop) = (Arc::clone(&mark_lost_on_drop), mark_lost_on_drop);
     let mut is_stopped = false;
     while ping_once(&mut guard, &watch).await {
         if timeout(watch.state.time_until_next_ping(interval), &mut stop_receiver).await.is_ok() {
             is_stopped = true;
             if !watch.is_lost() {
-                scopeguard::ScopeGuard::into_inner(mark_lost_on_drop);
+                ScopeGuard::into_inner(mark_lost_on_drop);
                 return guard;
             }
             break;
