@@ -5,6 +5,7 @@ use std::fmt::{self, Write};
 /// Displays text with its control and direction characters escaped, so that it can't begin a new log line, send
 /// commands to a terminal, or reorder the text around it. Escaping the result again changes nothing.
 #[cfg_attr(feature = "cli", expect(clippy::exhaustive_structs, reason = "it is exported only for the program"))]
+#[derive(Debug)]
 pub struct Escaped<'a>(pub &'a str);
 
 impl fmt::Display for Escaped<'_> {

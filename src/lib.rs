@@ -130,7 +130,7 @@
     allow(dead_code)
 )]
 #![forbid(unsafe_code)]
-#![warn(missing_docs)]
+#![warn(missing_docs, missing_debug_implementations)]
 // A new field or variant must not break applications. A type that is complete by nature gives its reason in `expect`.
 #![warn(clippy::exhaustive_enums, clippy::exhaustive_structs)]
 

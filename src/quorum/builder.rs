@@ -1,6 +1,6 @@
 //! The builder that configures and validates a quorum.
 
-use std::{sync::Arc, time::Duration};
+use std::{fmt, sync::Arc, time::Duration};
 
 use diesel::r2d2::{ManageConnection, Pool, PooledConnection};
 
@@ -115,5 +115,17 @@ where
         let (within, nodes) = (self.answer_within, self.nodes.into_iter());
         let nodes = nodes.map(|(name, pool)| Arc::new(Node::new(name, pool, within))).collect();
         Ok(Quorum(Arc::new(QuorumInner { nodes, rules, home, answer_within: within, queue: Queue::new(), capacity })))
+    }
+}
+
+/// Omits the pools, whose connection managers may show a URL with its password.
+impl<M: ManageConnection> fmt::Debug for QuorumBuilder<M> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let names: Vec<&String> = self.nodes.iter().map(|(name, _)| name).collect();
+        f.debug_struct("QuorumBuilder")
+            .field("nodes", &names)
+            .field(if self.is_required { "required_home" } else { "home" }, &self.home)
+            .field("answer_within", &self.answer_within)
+            .finish_non_exhaustive()
     }
 }

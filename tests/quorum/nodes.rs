@@ -411,3 +411,9 @@ fn a_section_that_waits_forever_gives_up_the_connection_that_it_left_on_a_stalle
     drop(holders);
     standby.join().unwrap();
 }
+
+#[test]
+fn the_debug_output_of_a_builder_names_its_nodes_but_not_their_urls() {
+    let text = format!("{:?}", builder_for_urls(["mysql://app:secret@127.0.0.1:1/shop"; 3]));
+    assert!(text.contains(r#"["a", "b", "c"]"#) && !text.contains("secret") && !text.contains("mysql:"), "{text}");
+}
