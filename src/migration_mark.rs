@@ -72,6 +72,14 @@ impl Mark {
         Self { step, began: now.as_secs().try_into().unwrap_or(u32::MAX), version: abbreviate(version) }
     }
 
+    /// Moves the mark's time forward until its row differs from those of the `others`.
+    pub(crate) fn distinct_from(mut self, others: &[Self]) -> Self {
+        while others.contains(&self) {
+            self.began = self.began.wrapping_add(1);
+        }
+        self
+    }
+
     fn parse(row: &str, prefix: &str) -> Option<Self> {
         let (direction, rest) = row.strip_prefix(prefix)?.split_once('-')?;
         let step = [Step::Run, Step::Revert].into_iter().find(|&step| step.direction() == direction)?;
@@ -171,6 +179,11 @@ impl History {
             }
         }
         history
+    }
+
+    /// Returns the marks of the unfinished attempts to take `step` with the migration `version`.
+    pub(crate) fn attempts(&self, step: Step, version: &MigrationVersion<'_>) -> Vec<Mark> {
+        self.unfinished.iter().filter(|mark| mark.step == step && mark.is_for(version)).cloned().collect()
     }
 
     pub(crate) fn is_unfinished_in<DB: Backend>(&self, migrations: &[Box<dyn Migration<DB>>]) -> bool {

@@ -55,7 +55,7 @@ fn remove_leftovers<DB: Backend>(harness: &mut impl MigrationHarness<DB>, rows: 
 }
 
 /// Runs or reverts each migration, and returns their versions. `can_read_sql` is the result of [`Outline::can_read`]
-/// for their source.
+/// for their source. The caller must have checked that each step with an unfinished attempt is safe to repeat.
 pub(super) fn take_steps<'m, DB: Backend + 'm>(
     harness: &mut impl MigrationHarness<DB>,
     history: &History,
@@ -68,9 +68,13 @@ pub(super) fn take_steps<'m, DB: Backend + 'm>(
         let (recorded, statement, aftermath) = if versions::is_own(&version) {
             (step.record(harness, migration), None, Aftermath::Repeatable)
         } else {
+            let earlier = history.attempts(step, &version);
+            // A witness would wrongly show that nothing has been committed since its mark was written.
+            call.leftovers.extend(earlier.iter().map(Mark::witness_row));
             let mut attempt = Attempt {
                 migration,
-                mark: Mark::new(step, &version),
+                mark: Mark::new(step, &version).distinct_from(&earlier),
+                earlier,
                 outline: if can_read_sql { Outline::read(migration, step) } else { None },
                 call: &mut call,
                 statement: None,
@@ -131,6 +135,9 @@ struct Call {
 struct Attempt<'a, DB> {
     migration: &'a dyn Migration<DB>,
     mark: Mark,
+    /// The marks of the unfinished attempts that this one repeats. They stay until it has succeeded, because another
+    /// build may still have a file that is not safe to repeat.
+    earlier: Vec<Mark>,
     /// The outline of the migration's SQL, if that is known.
     outline: Option<Outline>,
     call: &'a mut Call,
@@ -142,10 +149,11 @@ struct Attempt<'a, DB> {
 impl<DB: Backend> Attempt<'_, DB> {
     fn run(&mut self, conn: &mut dyn BoxableConnection<DB>) -> Result<()> {
         self.write_mark(conn)?;
-        self.aftermath = Aftermath::Marked;
+        let is_repeatable = self.outline.is_some_and(|sql| sql.is_repeatable);
+        self.aftermath = if is_repeatable { Aftermath::Repeatable } else { Aftermath::Marked };
         let outcome = catch_unwind(AssertUnwindSafe(|| self.mark.step.apply(self.migration, conn)));
         if let Ok(Ok(())) = outcome {
-            self.call.leftovers = vec![self.mark.row()];
+            self.call.leftovers = self.earlier.iter().chain([&self.mark]).map(Mark::row).collect();
             self.call.is_witness_harmless.take_if(|_| self.outline.is_none_or(|sql| sql.may_change_engines));
             return Ok(self.return_to_table(conn)?);
         }

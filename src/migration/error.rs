@@ -113,7 +113,8 @@ pub enum MigrationError {
         name: Option<String>,
         /// When the attempt began, in whole seconds and by the clock of the host that made it.
         began: SystemTime,
-        /// The statement that clears the mark, as the last step of the repair.
+        /// The statement that clears the mark, as the last step of the repair. It matches only this attempt's mark,
+        /// and a program [can execute it](crate::docs::migrations#clearing-a-mark-in-code).
         clear: String,
     },
 

@@ -31,7 +31,8 @@
 //! Commit"), so a migration that fails or is killed may have partly taken effect. Every function of this module
 //! therefore marks a migration before it runs or reverts it. While the mark of an unfinished attempt exists, calls
 //! return [`MigrationError::Unfinished`] instead of repeating that migration. An attempt that has changed nothing needs
-//! no repair. [The guide](crate::docs::migrations#when-a-migration-fails) gives the details.
+//! no repair, and neither does a file that declares that it is safe to repeat. [The
+//! guide](crate::docs::migrations#when-a-migration-fails) gives the details.
 //!
 //! # Using your own lock or harness
 //!
@@ -119,7 +120,7 @@
 //!
 //! * **The free functions of this module don't override `sql_select_limit`**, which also limits Diesel's list of the
 //!   applied migrations. Don't set this variable in their session.
-//! * **A killed migration always needs a repair if the account can see a table other than InnoDB**, apart from the
+//! * **A killed migration keeps its mark if the account can see a table other than InnoDB**, apart from the
 //!   server's system tables. The migration may have written to that table, and no rollback undoes such a write.
 //! * **Only programs that acquire the lock are excluded.** `diesel migration run` does not acquire it, so [run that
 //!   command under `named-lock run`](crate::docs::migrations#diesels-command-line).

@@ -46,7 +46,7 @@ pub fn run_pending<DB: NamedLockBackend>(
     if pending.is_empty() && !plan.history.is_unfinished_in(&plan.all) {
         return Ok(Vec::new());
     }
-    plan.refuse_if_unfinished()?;
+    plan.refuse_if_unfinished(Step::Run, &pending)?;
     take_steps(harness, &plan.history, plan.can_read_sql, pending.iter().map(|migration| (Step::Run, migration)))
 }
 
@@ -85,9 +85,8 @@ pub(super) fn revert_last_if_unchanged<DB: NamedLockBackend>(
     before: Option<History>,
 ) -> Result<Version, MigrationError> {
     let plan = Plan::read(harness, &source)?;
-    plan.refuse_if_unfinished()?;
-    let last = plan.last_applied(&plan.history)?;
-    if let Some(before) = before.and_then(|before| plan.last_applied(&before).ok())
+    let last = plan.last_to_revert()?;
+    if let Some(before) = before.and_then(|before| plan.newest_applied(&before, 1).ok()?.pop())
         && before.name().version() != last.name().version()
     {
         return Err(MigrationError::LastChanged { before: before.name().to_string(), name: last.name().to_string() });
@@ -123,9 +122,7 @@ pub fn revert_all<DB: NamedLockBackend>(
     source: impl MigrationSource<DB>,
 ) -> Result<Vec<MigrationVersion<'static>>, MigrationError> {
     let plan = Plan::read(harness, &source)?;
-    plan.refuse_if_unfinished()?;
-    let applied = plan.newest_applied(&plan.history, usize::MAX)?;
-    let steps = applied.into_iter().map(|migration| (Step::Revert, migration));
+    let steps = plan.to_revert(usize::MAX)?.into_iter().map(|migration| (Step::Revert, migration));
     take_steps(harness, &plan.history, plan.can_read_sql, steps)
 }
 
@@ -155,8 +152,7 @@ pub fn redo_last<DB: NamedLockBackend>(
     source: impl MigrationSource<DB>,
 ) -> Result<MigrationVersion<'static>, MigrationError> {
     let plan = Plan::read(harness, &source)?;
-    plan.refuse_if_unfinished()?;
-    let last = plan.last_applied(&plan.history)?;
+    let last = plan.last_to_revert()?;
     let pending = harness.pending_migrations(source).map_err(MigrationError::unplanned)?;
     let mut names = pending.iter().map(|migration| migration.name());
     if let Some(newer) = names.find(|name| name.version() > last.name().version()) {
@@ -184,8 +180,27 @@ impl<DB: NamedLockBackend> Plan<DB> {
         Ok(Self { all, history, can_read_sql: Outline::can_read::<S>() })
     }
 
-    fn refuse_if_unfinished(&self) -> Result<(), MigrationError> {
-        let Some(mark) = self.history.unfinished.first() else { return Ok(()) };
+    /// Fails if there is an unfinished attempt, unless the call is about to repeat it with a file that is safe to
+    /// repeat. The call takes `step` with each of the `migrations`.
+    fn refuse_if_unfinished<'m>(
+        &self,
+        step: Step,
+        migrations: impl IntoIterator<Item = &'m AnyMigration<DB>>,
+    ) -> Result<(), MigrationError>
+    where
+        DB: 'm,
+    {
+        let mut repeated = Vec::new();
+        for migration in migrations {
+            let attempts = self.history.attempts(step, &migration.name().version());
+            if !attempts.is_empty()
+                && self.can_read_sql
+                && Outline::read(migration, step).is_some_and(|sql| sql.is_repeatable)
+            {
+                repeated.extend(attempts);
+            }
+        }
+        let Some(mark) = self.history.unfinished.iter().find(|mark| !repeated.contains(mark)) else { return Ok(()) };
         let name = self.all.iter().map(|migration| migration.name()).find(|name| mark.is_for(&name.version()));
         Err(MigrationError::Unfinished {
             step: mark.step,
@@ -200,8 +215,16 @@ impl<DB: NamedLockBackend> Plan<DB> {
         self.all.iter().find(|migration| migration.name().version() == *version)
     }
 
-    fn last_applied(&self, history: &History) -> Result<&AnyMigration<DB>, MigrationError> {
-        self.newest_applied(history, 1)?.pop().ok_or_else(|| MigrationError::unplanned(Diesels::NoMigrationRun))
+    /// Returns at most `count` migrations to revert, highest version first. An unfinished attempt is reported before
+    /// any other error, which it may have caused.
+    fn to_revert(&self, count: usize) -> Result<Vec<&AnyMigration<DB>>, MigrationError> {
+        let applied = self.newest_applied(&self.history, count);
+        self.refuse_if_unfinished(Step::Revert, applied.iter().flatten().copied())?;
+        applied
+    }
+
+    fn last_to_revert(&self) -> Result<&AnyMigration<DB>, MigrationError> {
+        self.to_revert(1)?.pop().ok_or_else(|| MigrationError::unplanned(Diesels::NoMigrationRun))
     }
 
     /// Returns at most `count` of the migrations that are applied in `history`, highest version first. This crate's

@@ -3,12 +3,18 @@
 use std::{assert_matches, thread, time::Duration};
 
 use diesel::{connection::SimpleConnection, prelude::*, result::Error};
-use diesel_migrations::{RustMigration, RustMigrationSource};
+use diesel_async::{AsyncMysqlConnection, async_connection_wrapper::AsyncConnectionWrapper};
+use diesel_migrations::{MigrationHarness, RustMigration, RustMigrationSource};
 use diesel_named_lock::{
     NamedLockExt,
     migration::{self, MIGRATIONS, MigrationError, MigrationExt},
 };
-use testkit::{common::*, database::database};
+use testkit::{
+    common::*,
+    database::{Database, database},
+};
+
+use crate::copied::{clear_mark, clear_mark_in_rust};
 
 const REMEDY: &str = "SET SESSION wait_timeout = 600";
 
@@ -73,4 +79,54 @@ fn with_the_documented_timeout_a_waiter_outlasts_the_idle_limit_of_a_silent_hold
     silent.batch_execute("CREATE TABLE slow AS SELECT SLEEP(1) AS slept").unwrap();
     waiting.join().unwrap().unwrap();
     assert!(database.has_table("named_lock_ledger"));
+}
+
+/// Returns a database in which the migration `version` has failed halfway.
+fn half_migrated(version: &'static str) -> Database {
+    let (database, mut source) = (database(), RustMigrationSource::new());
+    let fail = |conn: &mut MysqlConnection| conn.batch_execute("CREATE TABLE half (id INT); NONSENSE");
+    source.add_migration(version, "half", fail).unwrap();
+    database.connect().run_pending_migrations_locked(source, AMPLE_TIME).unwrap_err();
+    database
+}
+
+fn versions(database: &Database) -> Vec<String> {
+    database.connect().applied_migrations().unwrap().iter().map(ToString::to_string).collect()
+}
+
+#[test]
+fn the_repair_in_code_lets_instances_start_together_after_a_migration_was_withdrawn() {
+    let database = half_migrated("20261115090000");
+    thread::scope(|scope| {
+        for mut conn in [(); 4].map(|()| database.connect()) {
+            scope.spawn(move || clear_mark::migrate(&mut conn).unwrap());
+        }
+    });
+    assert_eq!(versions(&database), ["20260102000000", "20260101000000"]);
+}
+
+#[test]
+fn the_repair_in_code_runs_a_corrected_migration_in_rust_also_without_autocommit() {
+    let database = half_migrated("20261115090000");
+    let mut conn = database.connect();
+    conn.batch_execute("SET autocommit = 0").unwrap();
+    clear_mark_in_rust::migrate(&mut conn).unwrap();
+    assert_eq!(versions(&database), ["20261115090000"]);
+}
+
+#[test]
+fn the_repair_in_code_works_through_the_async_wrapper() {
+    let database = half_migrated("20261115090000");
+    let url = testkit::nonblocking::polling::async_driver_url(&database.tcp_url());
+    clear_mark::migrate(&mut AsyncConnectionWrapper::<AsyncMysqlConnection>::establish(&url).unwrap()).unwrap();
+    assert_eq!(versions(&database), ["20260102000000", "20260101000000"]);
+}
+
+#[test]
+fn the_repair_in_code_keeps_the_mark_of_another_migration() {
+    let database = half_migrated("20261116090000");
+    let before = versions(&database);
+    let error = clear_mark::migrate(&mut database.connect()).unwrap_err();
+    assert_matches!(error.downcast_ref(), Some(MigrationError::Unfinished { .. }));
+    assert_eq!(versions(&database), before);
 }

@@ -1,6 +1,7 @@
 //! Tests locked migrations on a real server. Choose the server with `TEST_SERVER=mariadb` (the default) or
 //! `TEST_SERVER=mysql`.
 
+mod corrected;
 mod each_statement;
 mod failures;
 mod fixture;

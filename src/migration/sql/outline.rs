@@ -15,6 +15,10 @@ use crate::{
     statement::tokens::{UNREADABLE, is, tokens},
 };
 
+/// The guide's lines, with which a file declares that it is safe to repeat.
+const DECLARATION: &str = "SET @diesel_named_lock_repeatable = TRUE; \
+    DELETE FROM __diesel_schema_migrations WHERE version = @diesel_named_lock_mark; COMMIT;";
+
 /// Facts about a file of SQL. It *may* do something if it has the keyword for that anywhere, even in a string, or if it
 /// runs other SQL with `CALL` or `EXECUTE`.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -27,6 +31,8 @@ pub(crate) struct Outline {
     pub(crate) may_change_engines: bool,
     /// Whether the file may lock tables, or make any of the [`Changes`](super::changes::Changes).
     pub(crate) may_change_session: bool,
+    /// Whether the file begins with the [`DECLARATION`].
+    pub(crate) is_repeatable: bool,
     /// How many statements at the start of the file only set variables of the session.
     pub(crate) leading_sets: u32,
     /// The first statement after those.
@@ -76,10 +82,17 @@ impl Outline {
             needs_witness: !begins_with_ddl(sql) && !may(&["ROLLBACK"]),
             may_change_engines: may(&["ALTER", "CREATE", "RENAME"]),
             may_change_session: may(&["FLUSH", "LOCK", "USE", "sql_log_bin", "wsrep_on"]),
+            is_repeatable: begins_with_declaration(sql),
             leading_sets,
             first,
         }
     }
+}
+
+fn begins_with_declaration(sql: &str) -> bool {
+    // The last statement of a file needs no semicolon.
+    let mut found = tokens(sql).chain([";"]);
+    tokens(DECLARATION).all(|expected| found.next().is_some_and(|token| is(token, &[expected])))
 }
 
 fn begins_with_ddl(sql: &str) -> bool {
@@ -146,6 +159,17 @@ mod tests {
         }
         for sql in ["UPDATE rollback_log SET a = 1", "-- No rollback.\nDO 1", "UPDATE calls SET a = 1"] {
             assert!(Outline::of(sql).needs_witness, "{sql}");
+        }
+    }
+
+    #[test]
+    fn the_declaration_may_be_reformatted_but_must_be_complete() {
+        let unfinished = DECLARATION.trim_end_matches(';');
+        for sql in [unfinished, &DECLARATION.to_lowercase(), &DECLARATION.replace(' ', " /* a */ -- b\r\n")] {
+            assert!(Outline::of(sql).is_repeatable, "{sql}");
+        }
+        for sql in ["", unfinished.trim_end_matches("COMMIT"), &format!("{unfinished} RELEASE")] {
+            assert!(!Outline::of(sql).is_repeatable, "{sql}");
         }
     }
 

@@ -21,6 +21,42 @@ pub mod billing {
     include!("billing.rs");
 }
 pub mod bounded_run;
+/// The recipe in a build that has withdrawn the failed migration.
+pub mod clear_mark {
+    use std::time::Duration;
+
+    use diesel_migrations::{EmbeddedMigrations, embed_migrations};
+    use diesel_named_lock::migration::{MigrationError::Unfinished, MigrationExt, Step};
+
+    const MIGRATIONS: EmbeddedMigrations = embed_migrations!("tests/guides/hotel");
+
+    include!("clear_mark.rs");
+}
+/// The recipe in a build that has corrected the failed migration, which is written in Rust.
+pub mod clear_mark_in_rust {
+    use std::time::Duration;
+
+    use diesel::{
+        connection::SimpleConnection,
+        migration::{self, Migration, MigrationSource},
+        mysql::{Mysql, MysqlConnection},
+    };
+    use diesel_named_lock::migration::{MigrationError::Unfinished, MigrationExt, Step};
+
+    struct InRust;
+    const MIGRATIONS: InRust = InRust;
+
+    impl MigrationSource<Mysql> for InRust {
+        fn migrations(&self) -> migration::Result<Vec<Box<dyn Migration<Mysql>>>> {
+            let mut source = diesel_migrations::RustMigrationSource::new();
+            let create = |conn: &mut MysqlConnection| conn.batch_execute("CREATE TABLE IF NOT EXISTS half (id INT)");
+            source.add_migration("20261115090000", "half", create).unwrap();
+            source.migrations()
+        }
+    }
+
+    include!("clear_mark.rs");
+}
 pub mod committed;
 pub mod deadpool_pool;
 pub mod email;
@@ -191,6 +227,7 @@ fn each_copied_recipe_appears_verbatim_in_its_guide() {
         ("async_leader", "src/leadership/nonblocking.rs"),
         ("billing", "docs/jobs.md"),
         ("bounded_run", "docs/jobs.md"),
+        ("clear_mark", "docs/migrations.md"),
         ("committed", "docs/transactions.md"),
         ("deadpool_pool", "docs/async.md"),
         ("email", "docs/names.md"),
