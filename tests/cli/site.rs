@@ -95,7 +95,7 @@ impl Site {
         Program::start(&mut tool_at(&self.url, &["run", name, "-c", script]))
     }
 
-    /// Starts a run with `arguments`, and waits until its command is running. The command ends when its input is closed.
+    /// Starts a run with `arguments`, and waits until its command is running. Closing its input ends the command.
     pub fn start_holder(&self, arguments: &str) -> Program {
         let holder = self.start(&format!("{arguments} -c echo\tready;cat"));
         holder.stdout.wait_for("ready");

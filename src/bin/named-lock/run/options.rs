@@ -63,8 +63,8 @@ pub struct RunOptions {
     no_wait: bool,
 
     /// Wait at most this long for the lock, and keep reconnecting during that time if the server is down or full
-    /// [default: wait forever for the lock, but fail if the server is down, or has no free connection for 10 minutes, or
-    /// for 10 seconds if the command of another run has started this one]
+    /// [default: wait forever for the lock, but fail if the server is down, or has no free connection for 10 minutes,
+    /// or for 10 seconds if the command of another run has started this one]
     #[arg(short = 'w', long, visible_alias = "wait", value_name = "TIME", value_parser = wait, allow_hyphen_values = true)]
     timeout: Option<Duration>,
 

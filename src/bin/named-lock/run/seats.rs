@@ -28,7 +28,7 @@ enum Priority {
     /// The run may try three quarters of the seats of an overtaken run.
     Normal,
     /// The run has seen its lock pass to another holder while it polled, and may try one seat for every four
-    /// connections. It would otherwise seldom get a seat, because a new run can take each free one before the next poll.
+    /// connections. It would otherwise seldom get a seat, because a new run can take each one before its next poll.
     Overtaken,
     /// The run is the *first waiter* of its lock, and may try all seats. So it gets one even beside a pile of runs for
     /// another lock, or beside a few standby workers, which keep their seats indefinitely.
@@ -39,8 +39,8 @@ enum Priority {
 pub struct Seat(Vec<String>);
 
 impl Seat {
-    /// Takes a seat for a run that needs the lock `busy`, without waiting. `busy` is `None` if the run needs to wait for
-    /// a table. If the result is `None`, the caller must disconnect, because the session may hold a part of a seat.
+    /// Takes a seat for a run that needs the lock `busy`, without waiting. `busy` is `None` if the run needs to wait
+    /// for a table. If the result is `None`, the caller must disconnect, because the session may hold a part of a seat.
     /// [`Priority::Overtaken`] explains `was_overtaken`.
     pub async fn take(
         conn: &mut AsyncMysqlConnection,
