@@ -39,7 +39,8 @@ fn a_run_is_recorded_before_its_closure_and_a_success_together_with_its_writes()
 fn maintenance_that_returns_ok_is_committed() {
     let database = database_with_ledger();
     let mut observer = database.connect();
-    let calls: [fn(&SingletonJob, &mut DbConnection) -> Result<bool, JobError>; 3] = [
+    type Repair = fn(&SingletonJob, &mut DbConnection) -> Result<bool, JobError>;
+    let calls: [Repair; 3] = [
         |job, conn| job.make_due(conn).map(|made_due| made_due.changed),
         |job, conn| job.allow_repeat(conn).map(|made_due| made_due.changed),
         |job, conn| job.remove_keys_older_than(conn, Duration::ZERO).map(|removed| removed == 1),
