@@ -279,8 +279,8 @@ pub enum JobError {
     /// A repair has changed nothing, because it needs the job's schedule or key, which neither the job's options nor
     /// the ledger show. For example, the job has never run, or has run only for keys.
     #[error(
-        "job `{job}` was not changed: the ledger has no period of it; check the job's name and the database, then give \
-         the job its schedule or key, such as `once_per`",
+        "job `{job}` was not changed: the ledger has no period of it; for one of its keys, add `once_for`; otherwise \
+         check the job's name and the database, then give the job its schedule, such as `once_per`",
         job = .job.escaped()
     )]
     #[non_exhaustive]

@@ -126,8 +126,8 @@ impl From<JobError> for Failure {
                 in_one_unit(offset)
             )),
             JobError::NoSchedule { job, .. } => Self::unchanged(format!(
-                "job `{job}` was not changed: it has not run for a period in this database; check its name with \
-                 `jobs`; for a key, add --once-for KEY; for a job without periods, leave out --period; for a new \
+                "job `{job}` was not changed: it has not run for a period in this database; for a key, add --once-for \
+                 KEY; otherwise check its name with `jobs`; for a job without periods, leave out --period; for a new \
                  job, give `mark-done` its --once-per and --offset"
             )),
             JobError::PeriodOver { job, start, .. } => Self::unchanged(format!(
