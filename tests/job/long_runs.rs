@@ -49,10 +49,11 @@ fn in_a_partition_the_watch_reports_the_loss_and_another_host_takes_over() {
     let job = job("vanishes").once_for(1).lock_per_key();
     let mut conn = DbConnection::establish(proxy.url()).unwrap();
     conn.batch_execute(&format!("USE {}", database.name)).unwrap();
+    let lock = job.lock_name_on(&mut conn).unwrap();
     let outcome = job.clone().idle_limit(IDLE_LIMIT).run_kept_alive(&mut conn, |watch, _| {
         let _reset = scopeguard::guard((), |()| proxy.reset());
         proxy.partition();
-        assert_free_soon(job.name().as_str());
+        assert_free_soon(lock.as_str());
         assert!(watch.is_lost());
         assert_eq!(assert_runs(&job, &mut database.connect()).attempt, 2);
         Ok(())
