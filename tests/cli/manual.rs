@@ -35,8 +35,8 @@ fn completions_are_generated_for_each_shell_and_load_in_bash() {
     assert_eq!(read.status, 0, "{}", read.stderr);
 }
 
-/// The options of flock, timeout and openssl that the manual names on their own.
-const OPTIONS_OF_OTHER_PROGRAMS: [&str; 3] = ["-u", "--foreground", "-extfile"];
+/// The options of flock, timeout, openssl and mariadb-backup that the manual names on their own.
+const OPTIONS_OF_OTHER_PROGRAMS: [&str; 4] = ["-u", "--foreground", "-extfile", "--ftwrl-wait-threshold"];
 
 /// Returns the words of `text` that look like options, without any `=VALUE`.
 fn options_in(text: &str) -> impl Iterator<Item = &str> {
