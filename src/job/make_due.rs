@@ -59,7 +59,7 @@ impl SingletonJob {
     async fn try_to_waive<D: Driver<C>, C>(&self, conn: &mut C, purpose: Purpose) -> Result<Option<MadeDue>, JobError> {
         let snapshot = self.committed_snapshot::<D, C>(conn).await?;
         self.check_format(&snapshot)?;
-        self.refuse_if_key_is_missing::<D, C>(conn, &snapshot).await?;
+        self.refuse_if_key_is_missing::<D, C>(conn, &snapshot, purpose).await?;
         let last = self.relevant_row(&snapshot);
         let periods = self.periods_to_repair(last);
         let now = self.clock::<D, C>(conn, &snapshot).await?;
@@ -108,13 +108,18 @@ impl SingletonJob {
         Ok((is_written || !needs_waiver).then(|| made_due(needs_waiver)))
     }
 
-    /// Refuses a job without options if the ledger shows only runs for keys. A waiver would make none of them due.
+    /// Refuses a call without a key if the job has no periods and its last run was for a key. A waiver would not make
+    /// that key due.
     async fn refuse_if_key_is_missing<D: Driver<C>, C>(
         &self,
         conn: &mut C,
         snapshot: &Snapshot,
+        purpose: Purpose,
     ) -> Result<(), JobError> {
-        let Some(row) = snapshot.job.as_ref().filter(|_| !self.has_ledger() && !snapshot.has_periods()) else {
+        // `allow_repeat` without a key is the way to end the interval that a job's keys share.
+        let ends_interval = purpose == Purpose::Repeat && self.policy.interval.is_some();
+        let has_periods = self.policy.period.is_some() || snapshot.has_periods();
+        let Some(row) = snapshot.job.as_ref().filter(|_| self.key.is_none() && !has_periods && !ends_interval) else {
             return Ok(());
         };
         self.had_no_key::<D, C>(conn, row).await?.ok_or_else(|| self.no_schedule())

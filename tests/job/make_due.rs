@@ -286,6 +286,23 @@ fn a_job_with_only_keys_is_refused_without_a_key() {
 }
 
 #[test]
+fn a_job_with_an_interval_is_refused_without_a_key_if_its_last_run_had_one() {
+    let (database, job) = (database_with_ledger(), job("limited").at_most_every(HOUR).max_attempts(1));
+    let conn = &mut database.connect();
+    set_clock(conn, HOUR);
+    run_and_fail(&job.clone().once_for("failed"), conn);
+    assert_matches!(job.make_due(conn), Err(JobError::NoSchedule { .. }));
+    set_clock(conn, 2 * HOUR);
+    assert_runs(&job.clone().once_for("first"), conn);
+    assert_matches!(job.make_due(conn), Err(JobError::NoSchedule { .. }));
+
+    // `allow_repeat` still ends the interval early, which changes no key.
+    job.allow_repeat(conn).unwrap();
+    assert_runs(&job.clone().once_for("second"), conn);
+    assert_eq!(job.given_up_keys(conn).unwrap(), ["failed"]);
+}
+
+#[test]
 fn a_key_that_is_retried_waits_for_the_interval_after_another_keys_success() {
     let (database, job) = (database_with_ledger(), job("limited").at_most_every(HOUR).max_attempts(1));
     let (conn, failed) = (&mut database.connect(), job.clone().once_for("failed"));

@@ -49,8 +49,8 @@ impl SingletonJob {
     ///
     /// Returns [`JobError::AlreadySucceeded`] if the work is done. The ledger does not know the length of an interval,
     /// so without `at_most_every`, any success counts as one in the current interval. Returns
-    /// [`JobError::RunInProgress`] during a run, and [`JobError::NoSchedule`] if you give no key for a job that has run
-    /// only for keys.
+    /// [`JobError::RunInProgress`] during a run, and [`JobError::NoSchedule`] if you give no key for a job without
+    /// periods whose last run was for a key.
     ///
     /// Returns [`JobError::OutdatedLedger`] or any error of [`status`](Self::status), and [`JobError::Ledger`] if the
     /// write did not happen. Inside a transaction, returns
@@ -69,7 +69,8 @@ impl SingletonJob {
     ///
     /// The status shows [`repeat_pending`](crate::job::JobStatus::repeat_pending) until the next run starts. To cancel
     /// the repeat, call [`mark_done`](Self::mark_done). The repeat of a key's success does not wait for
-    /// [`at_most_every`](Self::at_most_every).
+    /// [`at_most_every`](Self::at_most_every). With `at_most_every` and no key, the call ends the interval early, and
+    /// makes none of the job's keys due.
     ///
     /// A run in progress continues, and the job is due when that run has ended. But the method is refused during a
     /// `run_transaction` for the key or interval, because that transaction has locked the ledger's row.
