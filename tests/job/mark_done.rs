@@ -170,10 +170,22 @@ fn a_schedule_that_differs_from_the_last_runs_is_refused_and_skips_no_period() {
         let error = wrong.mark_done(conn).unwrap_err();
         assert_matches!(error, JobError::OtherSchedule { period: DAY, offset, .. } if offset == 6 * HOUR);
         assert!(error.to_string().contains("periods of 24h and an offset of 6h"), "{error}");
+        assert!(error.to_string().contains("if you have replaced it, rename the job"), "{error}");
         assert_short(&error.to_string());
     }
     assert_eq!([&daily, &named].map(|job| job.mark_done(conn).unwrap().changed), [false; 2]);
     assert_runs(&daily, &mut connect_at(&database, DAY + 6 * HOUR));
+}
+
+#[test]
+fn a_job_that_is_renamed_for_a_new_schedule_can_be_marked_and_runs_in_its_next_period() {
+    let (database, old) = (database_with_ledger(), job("old"));
+    assert_runs(&old.clone().once_per(HOUR), &mut connect_at(&database, HOUR));
+    let (conn, renamed) = (&mut connect_at(&database, HOUR + MINUTE), job("renamed").once_per(DAY));
+    assert_matches!(old.once_per(DAY).mark_done(conn), Err(JobError::OtherSchedule { .. }));
+    renamed.mark_done(conn).unwrap();
+    assert_eq!(run(&renamed, conn).unwrap(), not_before(time(DAY)));
+    assert_runs(&renamed, &mut connect_at(&database, DAY));
 }
 
 #[test]
