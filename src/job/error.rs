@@ -31,7 +31,7 @@ const CREATE_LEDGER: &str = "select the right database; if the table is missing,
 ///
 /// | Has the closure run? | Variants |
 /// |---|---|
-/// | **No** | [`InvalidInterval`](Self::InvalidInterval), [`InvalidRetryTime`](Self::InvalidRetryTime), [`InvalidKey`](Self::InvalidKey), [`NoLedger`](Self::NoLedger), [`Ledger`](Self::Ledger), [`InvalidOptions`](Self::InvalidOptions), [`OutdatedLedger`](Self::OutdatedLedger), [`OtherKeyRunning`](Self::OtherKeyRunning), [`OtherWorkRunning`](Self::OtherWorkRunning), [`TwoSchedules`](Self::TwoSchedules), [`GivenUp`](Self::GivenUp), [`AlreadySucceeded`](Self::AlreadySucceeded), [`RunInProgress`](Self::RunInProgress), [`NoSchedule`](Self::NoSchedule), [`OtherSchedule`](Self::OtherSchedule), [`PeriodOver`](Self::PeriodOver), [`UnknownPeriod`](Self::UnknownPeriod) |
+/// | **No** | [`InvalidInterval`](Self::InvalidInterval), [`InvalidRetryTime`](Self::InvalidRetryTime), [`InvalidKey`](Self::InvalidKey), [`NoLedger`](Self::NoLedger), [`Ledger`](Self::Ledger), [`InvalidOptions`](Self::InvalidOptions), [`OutdatedLedger`](Self::OutdatedLedger), [`OtherKeyRunning`](Self::OtherKeyRunning), [`OtherWorkRunning`](Self::OtherWorkRunning), [`TwoSchedules`](Self::TwoSchedules), [`GivenUp`](Self::GivenUp), [`AlreadySucceeded`](Self::AlreadySucceeded), [`RunInProgress`](Self::RunInProgress), [`NoKey`](Self::NoKey), [`NoSchedule`](Self::NoSchedule), [`OtherSchedule`](Self::OtherSchedule), [`PeriodOver`](Self::PeriodOver), [`UnknownPeriod`](Self::UnknownPeriod) |
 /// | **Yes**, but the run's result could not be recorded | [`NotRecorded`](Self::NotRecorded), [`CommitFailed`](Self::CommitFailed) |
 /// | **Yes**, and it has failed after a part of its work was committed | [`CommittedEarly`](Self::CommittedEarly) |
 /// | It depends on the inner error | [`Lock`](Self::Lock) |
@@ -274,6 +274,19 @@ pub enum JobError {
         session: Box<SessionInfo>,
         #[doc(hidden)]
         origin: Origin,
+    },
+
+    /// [`make_due`](super::SingletonJob::make_due) or [`allow_repeat`](super::SingletonJob::allow_repeat) has changed
+    /// nothing, because the call names no key, although the job has no periods and its last run was for a key.
+    #[error(
+        "job `{job}` was not changed: it has run for keys, and the call names none; add `once_for` with the key that \
+         needs the repair; work without a key becomes due without a repair",
+        job = .job.escaped()
+    )]
+    #[non_exhaustive]
+    NoKey {
+        /// The job.
+        job: LockName,
     },
 
     /// A repair has changed nothing, because it needs the job's schedule or key, which neither the job's options nor

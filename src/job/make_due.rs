@@ -118,11 +118,11 @@ impl SingletonJob {
     ) -> Result<(), JobError> {
         // `allow_repeat` without a key is the way to end the interval that a job's keys share.
         let ends_interval = purpose == Purpose::Repeat && self.policy.interval.is_some();
-        let has_periods = self.policy.period.is_some() || snapshot.has_periods();
+        let has_periods = self.policy.period.is_some() || self.named_period.is_some() || snapshot.has_periods();
         let Some(row) = snapshot.job.as_ref().filter(|_| self.key.is_none() && !has_periods && !ends_interval) else {
             return Ok(());
         };
-        self.had_no_key::<D, C>(conn, row).await?.ok_or_else(|| self.no_schedule())
+        self.had_no_key::<D, C>(conn, row).await?.ok_or_else(|| JobError::NoKey { job: self.name().clone() })
     }
 
     /// Returns whether the run in `row`, which had no end when it was read, is abandoned and still the last run. Fails

@@ -279,8 +279,8 @@ fn a_job_with_only_keys_is_refused_without_a_key() {
     // Without its flags, the job's row is as a waiver leaves it, or as an early release wrote it.
     for sql in ["DO 0", "UPDATE named_lock_ledger SET waived_run = NULL WHERE job_key = ''"] {
         conn.batch_execute(sql).unwrap();
-        assert_matches!(job.make_due(conn), Err(JobError::NoSchedule { .. }));
-        assert_matches!(job.allow_repeat(conn), Err(JobError::NoSchedule { .. }));
+        assert_matches!(job.make_due(conn), Err(JobError::NoKey { .. }));
+        assert_matches!(job.allow_repeat(conn), Err(JobError::NoKey { .. }));
     }
     assert_eq!(job.given_up_keys(conn).unwrap(), ["7"]);
 }
@@ -291,15 +291,30 @@ fn a_job_with_an_interval_is_refused_without_a_key_if_its_last_run_had_one() {
     let conn = &mut database.connect();
     set_clock(conn, HOUR);
     run_and_fail(&job.clone().once_for("failed"), conn);
-    assert_matches!(job.make_due(conn), Err(JobError::NoSchedule { .. }));
+    assert_matches!(job.make_due(conn), Err(JobError::NoKey { .. }));
     set_clock(conn, 2 * HOUR);
     assert_runs(&job.clone().once_for("first"), conn);
-    assert_matches!(job.make_due(conn), Err(JobError::NoSchedule { .. }));
+    assert_matches!(job.make_due(conn), Err(JobError::NoKey { .. }));
 
     // `allow_repeat` still ends the interval early, which changes no key.
     job.allow_repeat(conn).unwrap();
     assert_runs(&job.clone().once_for("second"), conn);
     assert_eq!(job.given_up_keys(conn).unwrap(), ["failed"]);
+}
+
+#[test]
+fn work_without_a_key_becomes_due_by_itself_after_a_keys_run_as_the_refusal_says() {
+    let (database, job) = (database_with_ledger(), job("mixed").at_most_every(HOUR).max_attempts(1));
+    let conn = &mut database.connect();
+    set_clock(conn, HOUR);
+    run_and_fail(&job, conn);
+    set_clock(conn, 2 * HOUR);
+    run_and_fail(&job.clone().once_for("failed"), conn);
+    let message = job.make_due(conn).unwrap_err().to_string();
+    assert!(message.contains("work without a key becomes due") && !message.contains("once_per"), "{message}");
+    assert_short(&message);
+    set_clock(conn, 3 * HOUR);
+    assert_runs(&job, conn);
 }
 
 #[test]

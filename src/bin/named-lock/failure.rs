@@ -126,6 +126,9 @@ impl From<JobError> for Failure {
                 in_one_unit(period),
                 in_one_unit(offset)
             )),
+            JobError::NoKey { job, .. } => Self::unchanged(format!(
+                "job `{job}` was not changed: it has run for keys, and none is given; add --once-for KEY"
+            )),
             JobError::NoSchedule { job, .. } => Self::unchanged(format!(
                 "job `{job}` was not changed: it has not run for a period in this database; for a key, add --once-for \
                  KEY; otherwise check its name with `jobs`; for a job without periods, leave out --period; for a new \

@@ -49,16 +49,17 @@ impl SingletonJob {
     ///
     /// Returns [`JobError::AlreadySucceeded`] if the work is done. The ledger does not know the length of an interval,
     /// so without `at_most_every`, any success counts as one in the current interval. Returns
-    /// [`JobError::RunInProgress`] during a run, and [`JobError::NoSchedule`] if you give no key for a job without
-    /// periods whose last run was for a key.
+    /// [`JobError::RunInProgress`] during a run, and [`JobError::NoKey`] if you give no key for a job without periods
+    /// whose last run was for a key.
     ///
     /// Returns [`JobError::OutdatedLedger`] or any error of [`status`](Self::status), and [`JobError::Ledger`] if the
     /// write did not happen. Inside a transaction, returns
     /// [`OpenTransaction`](crate::NamedLockError::OpenTransaction).
     ///
     /// With `for_period`, returns [`JobError::PeriodOver`] or [`JobError::UnknownPeriod`] unless that period is the
-    /// current one, and `NoSchedule` if neither the job's options nor the ledger show its periods. `PeriodOver` is also
-    /// returned if the failed run counts for a later period, after a change of the server's clock or of the offset.
+    /// current one, and [`JobError::NoSchedule`] if neither the job's options nor the ledger show its periods.
+    /// `PeriodOver` is also returned if the failed run counts for a later period, after a change of the server's clock
+    /// or of the offset.
     pub fn make_due<C: AnyConnection>(&self, conn: &mut C) -> Result<MadeDue, JobError> {
         ready(self.waive_last_run::<Blocking, C>(conn, Purpose::Retry))
     }

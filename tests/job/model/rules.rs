@@ -63,6 +63,7 @@ pub enum Call {
 
 #[derive(Debug, PartialEq)]
 pub enum Refusal {
+    NoKey,
     NoSchedule,
     PeriodOver,
     UnknownPeriod,
@@ -254,7 +255,7 @@ impl Model {
     /// Returns whether the call changes anything.
     pub fn allow_repeat(&mut self, Target { key, period, has_schedule }: Target) -> Result<bool, Refusal> {
         if self.lacks_key(key) {
-            return Err(Refusal::NoSchedule);
+            return Err(Refusal::NoKey);
         }
         if let Some(start) = period {
             let is_last = self.is_last_period(start, has_schedule)?;

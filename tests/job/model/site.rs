@@ -43,6 +43,7 @@ fn start_of(period: Option<std::ops::Range<SystemTime>>) -> Option<Duration> {
 
 fn refusal(error: JobError) -> Refusal {
     match error {
+        JobError::NoKey { .. } => Refusal::NoKey,
         JobError::NoSchedule { .. } => Refusal::NoSchedule,
         JobError::PeriodOver { .. } => Refusal::PeriodOver,
         JobError::UnknownPeriod { .. } => Refusal::UnknownPeriod,
