@@ -305,12 +305,12 @@ pub enum JobError {
     /// [`mark_done`](super::SingletonJob::mark_done) has changed nothing, because the job's `once_per` or `offset`
     /// differs from that of its last period. A success under another schedule could make the job skip a period.
     ///
-    /// If you have just changed the schedule, [rename the job](crate::docs::jobs#renaming-a-job), and mark it under its
-    /// new name.
+    /// To settle a run that has failed, leave out both options, even if you have changed the schedule since. To skip
+    /// the current period of a new schedule, [rename the job](crate::docs::jobs#renaming-a-job).
     #[error(
         "job `{job}` was not changed: its last run had another schedule, with periods of {} and an offset of {}; to \
-         use it, leave out `once_per` and `offset`; if you have replaced it, rename the job; see \
-         docs/jobs.md#renaming-a-job in diesel-named-lock",
+         settle that run or keep its schedule, leave out `once_per` and `offset`; to skip a new schedule's current \
+         period, rename the job; see docs/jobs.md#renaming-a-job in diesel-named-lock",
         SpanPrinter::new().unsigned_duration_to_string(.period),
         SpanPrinter::new().unsigned_duration_to_string(.offset),
         job = .job.escaped()

@@ -87,7 +87,7 @@ fn a_schedule_that_differs_from_the_recorded_one_is_refused_and_the_recorded_one
     for wrong in ["--once-per 3650d", "--once-per 3650d --offset 1h", "--once-per 1d --offset 90m"] {
         let refused = job.start("mark-done", wrong).finish();
         assert_failure(&refused, 1, "`--once-per 3650d --offset 90m`");
-        assert_failure(&refused, 1, "if you have replaced it, rename the job");
+        assert_failure(&refused, 1, "to skip a new schedule's current period, rename the job");
     }
     job.assert_run("--once-per 3650d --offset 90m -c 'echo ran; false'", 1, "ran");
     assert!(job.output_of("mark-done", "--once-per 3650d --offset 90m").contains("is marked as done"));

@@ -170,7 +170,7 @@ fn a_schedule_that_differs_from_the_last_runs_is_refused_and_skips_no_period() {
         let error = wrong.mark_done(conn).unwrap_err();
         assert_matches!(error, JobError::OtherSchedule { period: DAY, offset, .. } if offset == 6 * HOUR);
         assert!(error.to_string().contains("periods of 24h and an offset of 6h"), "{error}");
-        assert!(error.to_string().contains("if you have replaced it, rename the job"), "{error}");
+        assert!(error.to_string().contains("to skip a new schedule's current period, rename the job"), "{error}");
         assert_short(&error.to_string());
     }
     assert_eq!([&daily, &named].map(|job| job.mark_done(conn).unwrap().changed), [false; 2]);
@@ -186,6 +186,17 @@ fn a_job_that_is_renamed_for_a_new_schedule_can_be_marked_and_runs_in_its_next_p
     renamed.mark_done(conn).unwrap();
     assert_eq!(run(&renamed, conn).unwrap(), not_before(time(DAY)));
     assert_runs(&renamed, &mut connect_at(&database, DAY));
+}
+
+#[test]
+fn a_failed_run_of_a_replaced_schedule_is_settled_as_advised_and_the_new_period_stays_due() {
+    let (database, named) = (database_with_ledger(), job("replaced"));
+    run_and_fail(&named.clone().once_per(HOUR), &mut connect_at(&database, 23 * HOUR));
+    let (conn, daily) = (&mut connect_at(&database, DAY + MINUTE), named.clone().once_per(DAY));
+    let message = daily.mark_done(conn).unwrap_err().to_string();
+    assert!(message.contains("to settle that run or keep its schedule, leave out"), "{message}");
+    assert!(named.mark_done(conn).unwrap().changed);
+    assert_runs(&daily, conn);
 }
 
 #[test]

@@ -120,9 +120,9 @@ impl From<JobError> for Failure {
                 Work::new(&job, key, period).already_succeeded(repeat_pending)
             )),
             JobError::OtherSchedule { job, period, offset, .. } => Self::unchanged(format!(
-                "job `{job}` was not changed: its last run had another schedule, `--once-per {} --offset {}`; to use \
-                 it, leave out both options; if you have replaced it, rename the job; see \
-                 docs/jobs.md#renaming-a-job in diesel-named-lock",
+                "job `{job}` was not changed: its last run had another schedule, `--once-per {} --offset {}`; to \
+                 settle that run or keep its schedule, leave out both options; to skip a new schedule's current \
+                 period, rename the job; see docs/jobs.md#renaming-a-job in diesel-named-lock",
                 in_one_unit(period),
                 in_one_unit(offset)
             )),
