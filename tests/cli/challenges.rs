@@ -7,7 +7,7 @@ use diesel::{MysqlConnection, connection::SimpleConnection};
 use diesel_async::{AsyncConnection, AsyncMysqlConnection};
 use tempfile::NamedTempFile;
 use test_server::Server;
-use testkit::{challenges::ChallengeRelay, common::*, program::Program};
+use testkit::{challenges::ChallengeRelay, common::*, nonblocking::polling::async_driver_url, program::Program};
 
 use crate::{authentication::has_parsec, fixture::*, login::url_of, top::Top};
 
@@ -46,7 +46,8 @@ fn the_driver_fails_a_login_whose_challenge_ends_in_zero() {
         let runtime = tokio::runtime::Runtime::new().unwrap();
         relay.end_in_zero(1);
         for succeeds in [false, true] {
-            let url = url_of("app:right", relay.url());
+            // The driver would otherwise log in again through the Unix socket, whose challenge the relay can't control.
+            let url = async_driver_url(&url_of("app:right", relay.url()));
             let login = runtime.spawn(async move { AsyncMysqlConnection::establish(&url).await });
             assert_eq!(matches!(runtime.block_on(login), Ok(Ok(_))), succeeds);
         }
