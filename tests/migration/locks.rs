@@ -72,11 +72,14 @@ fn the_longest_database_name_has_a_valid_lock_and_letter_case_is_ignored() {
 
 #[test]
 fn the_guides_query_returns_the_locks_name_unless_the_databases_name_has_other_characters() {
-    let query = ["SELECT CONCAT(", "FROM (SELECT"].map(guides_sql).join(" ");
+    let query = ["SELECT CONCAT(", "LEFT(SHA2("].map(guides_sql).join(" ");
     for (prefix, matches) in [("shop", true), ("My_Shop_2", true), ("my$shop", false)] {
-        let database = database_named(format!("{prefix}_{}", unique_name("lock")));
-        let name: String = sql::<Text>(&query).get_result(&mut database.connect()).unwrap();
-        assert_eq!(name == lock_name(&database), matches, "{name}");
+        // MySQL 8.4 and older cut `DATABASE()` off after 34 characters if a derived table selects it.
+        for length in [0, 64] {
+            let database = database_named(format!("{:_<length$}", unique_name(prefix)));
+            let name: String = sql::<Text>(&query).get_result(&mut database.connect()).unwrap();
+            assert_eq!(name == lock_name(&database), matches, "{name}");
+        }
     }
 }
 
