@@ -104,8 +104,11 @@ impl Site {
 
     /// Starts a run, and waits until it either waits on the server or says that it has no seat.
     pub fn queue(&mut self, arguments: &str) -> Program {
-        let (before, run) = (self.sessions(IS_QUEUED), self.start(arguments));
-        wait_until("the run to wait", || !run.stderr.to_string().is_empty() || self.sessions(IS_QUEUED) > before);
+        let (seated, queued, run) = (self.seated(), self.sessions(IS_QUEUED), self.start(arguments));
+        // A run may be in the queue for a moment while it tries its locks, which it does before it takes a seat.
+        wait_until("the run to wait", || {
+            !run.stderr.to_string().is_empty() || (self.seated() > seated && self.sessions(IS_QUEUED) > queued)
+        });
         assert!(!has_failed(&run), "{}", run.stderr);
         run
     }
