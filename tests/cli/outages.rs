@@ -389,7 +389,8 @@ mod slow {
         // Allow time for a second message.
         sleep(Duration::from_secs(5));
         for (mut site, mut run) in runs {
-            assert_eq!(get_lock(&mut site.root, "job", 0), Some(0));
+            // On MySQL 5.7, `GET_LOCK` would deadlock with the run, even with a timeout of zero.
+            assert_eq!(number(&mut site.root, "SELECT IS_FREE_LOCK('job') AS number"), Some(0));
             site.root.batch_execute("UNLOCK TABLES").unwrap();
             let ended = run.finish();
             assert_failure(&ended, 0, "backup");
