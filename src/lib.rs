@@ -32,6 +32,27 @@
 //! To run the closure in a transaction, use [`with_named_lock_transaction`](NamedLockExt::with_named_lock_transaction).
 //! If your functions take an enum or a struct that wraps the connection, use [`NamedLock::run_within`].
 //!
+//! # Why not `GET_LOCK` by hand
+//!
+//! A helper around `GET_LOCK` and `RELEASE_LOCK` is short, but these faults are easy to miss:
+//!
+//! * **A lock inside a transaction [can lose updates](docs::transactions#why-the-order-matters).** The transaction may
+//!   read a snapshot that is older than the lock, and it commits after the release. A section refuses to start there.
+//! * **The server frees the lock without notice when the session ends**, for example after a proxy's idle timeout. Work
+//!   without SQL then continues beside the next holder. A section never returns `Ok` after such a loss, and you can
+//!   [keep its session alive](docs::guards#long-sections).
+//! * **A timeout is not an error in SQL.** `GET_LOCK` returns 0 or NULL if it does not grant the lock, so
+//!   `execute(conn)?` succeeds. A section returns an error, and does not run its closure.
+//! * **A replica [grants locks too](docs::servers_and_proxies#replicas-and-failovers)**, and so does a demoted primary,
+//!   but those locks exclude nobody on the current primary. A section refuses a read-only server.
+//! * **A connection keeps its locks in the pool.** A `?`, a panic or a dropped future skips your `RELEASE_LOCK`, and
+//!   even a `GET_LOCK` that fails may have acquired the lock. A section releases the lock or ends the session.
+//!
+#![doc = include_str!("../docs/leak.svg")]
+//!
+//! In return, **the crate follows one minor version of Diesel**, because it uses Diesel's unstable API. You can move to
+//! Diesel's next minor version only once this crate [supports it](docs::installation#supported-versions).
+//!
 //! # Migrations
 //!
 //! When several processes start at the same time, a lock lets one of them run Diesel's migrations while the others
@@ -96,10 +117,6 @@
 //! | guarantees and limitations | [`docs::guarantees`] |
 //! | the SQL that the crate sends, and the privileges that it needs | [`docs::sql_and_grants`] |
 //! | the supported versions of Rust, Diesel and the servers | [`docs::installation`] |
-//!
-//! # Why not `GET_LOCK` by hand
-//!
-#![doc = include_str!("../docs/leak.svg")]
 //!
 //! # Features
 //!
