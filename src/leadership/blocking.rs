@@ -132,7 +132,7 @@ impl<C: AnyConnection + Send + 'static> LeaderElection<C> {
     /// By default, a campaign refuses such a server with [`NamedLockError::ReadOnly`] and tries again on a new
     /// connection, and a leader steps down when its server becomes read-only. With this option, neither happens, so
     /// each server can have its own leader. A leader that is elected on a read-only server writes no fencing token, so
-    /// it has no [term](Leadership::term).
+    /// it has no [term](crate::docs::leader_election).
     ///
     /// ```no_run
     /// # use diesel::{Connection, MysqlConnection};

@@ -32,7 +32,7 @@
 //! | its process is stopped (`SIGSTOP`) | after the idle limit | at once, when it runs again |
 //! | its network is partitioned, or its host loses power | after the idle limit | before the next leader takes over |
 //!
-//! The next leader also waits for any open transaction that has checked [the term](Leadership::term). [The
+//! The next leader also waits for any open transaction that has checked the leader's term. [The
 //! guide](crate::docs::leader_election) shows how to limit that wait. Each candidate that is cut off together with the
 //! leader [can add another idle limit](crate::docs::guarantees#recovery).
 //!
@@ -43,14 +43,14 @@
 //!   `is_leader` can also stay `true` for a while after a new leader was elected. This can happen if the old leader's
 //!   session was killed, or if its server restarted or became read-only. To prevent that overlap, make candidates [wait
 //!   for the old leader](LeaderElection::wait_for_old_leader). If two leaders must never both write, have each write
-//!   check [the term](Leadership::term).
+//!   check [the term](crate::docs::leader_election).
 //! * **The lock belongs to one server.** If candidates are connected to different servers, each server has its own
 //!   leader. After a failover, a candidate on the new server becomes the leader. But if the old server keeps running
 //!   and stays writable, the old leader's session survives, and **the old leader keeps leading until its connection is
 //!   closed**. So your failover must make the old server read-only or close that server's connections. If your failover
-//!   does neither, writers must check [the term](Leadership::term). The lock of a [`Quorum`](crate::quorum::Quorum)
-//!   survives a failover. But a holder that has lost that lock may overlap the next holder, so you must still [protect
-//!   your data](crate::quorum::Quorum#what-it-does-not-promise).
+//!   does neither, writers must check the term. The lock of a [quorum](crate::docs::quorum) survives a failover. But a
+//!   holder that has lost that lock may overlap the next holder, so you must still [protect your
+//!   data](crate::docs::quorum#what-ok-excludes-and-what-it-does-not).
 //! * If the leader's whole machine is suspended, the leader notices a lost lock only at the first ping after the
 //!   machine resumes. The leader can't detect the loss from the elapsed time, because on Linux the clock behind
 //!   [`Instant`](std::time::Instant) stops while a machine is suspended.

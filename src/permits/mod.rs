@@ -51,8 +51,8 @@ use crate::{
 /// [`AlreadyHeld`](NamedLockError::AlreadyHeld) and errors from a pool's queue, which use the name `mail:permit` for
 /// all permits. These names are the same in all versions of this crate.
 ///
-/// [`NamedLock::holders`] returns the sessions that hold permits.
-/// [`NamedLocks::grouped`](crate::operator::NamedLocks::grouped) lists both the holders and the waiters, for all names.
+/// With the feature `operator`, `NamedLock::holders` returns the sessions that hold permits, and
+/// `operator::NamedLocks::grouped` lists both the holders and the waiters, for all names.
 ///
 /// # What it costs
 ///
