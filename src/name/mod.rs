@@ -102,7 +102,7 @@ pub enum InvalidName {
         scope: String,
     },
     /// [`NamedLock::all_of`](crate::NamedLock::all_of) was called with an empty list of names.
-    #[error("list of lock names is empty: a section over several locks needs at least one name")]
+    #[error("list of lock names is empty: if there is nothing to lock, run the work without a lock")]
     NoNames,
     /// Two names for [`NamedLock::all_of`](crate::NamedLock::all_of) differ only in letter case.
     #[error("lock names `{}` and `{}` differ only in letter case: one lock on MySQL, two on MariaDB; rename one", .0.escaped(), .1.escaped())]

@@ -86,9 +86,10 @@ fn non_ascii_names_that_differ_only_in_letter_case_are_refused() {
 }
 
 #[test]
-fn an_empty_list_of_names_is_refused() {
-    let refused = NamedLock::all_of(Vec::<String>::new());
-    assert_matches!(refused, Err(NamedLockError::InvalidName(InvalidName::NoNames)));
+fn an_empty_list_of_names_is_refused_with_a_remedy() {
+    let error = NamedLock::all_of(Vec::<String>::new()).unwrap_err();
+    assert_matches!(error, NamedLockError::InvalidName(InvalidName::NoNames));
+    assert!(error.to_string().contains("run the work without a lock"), "{error}");
 }
 
 #[test]
