@@ -14,7 +14,8 @@ impl SingletonJob {
     /// |---|---|---|
     /// | `once_per` | | `once_for`, `at_most_every` |
     /// | `offset` | `once_per` | |
-    /// | `lock_per_key` | `once_for` | `at_most_every` |
+    /// | `once_for` | | `once_per`, `at_most_every` |
+    /// | `lock_per_key` | `once_for` | |
     /// | `retry_backoff`, `max_attempts` | `once_per`, `once_for` or `at_most_every` | `no_retry_after_failure` |
     ///
     /// [`for_period`](Self::for_period) is only for repairs, so this check refuses it.
@@ -35,8 +36,12 @@ impl SingletonJob {
             (offset.is_some() && period.is_none(), "`offset` needs `once_per`"),
             (period.is_some() && interval.is_some(), "`once_per` excludes `at_most_every`: choose one"),
             (period.is_some() && has_key, "`once_per` excludes `once_for`: put the key into the job's name"),
+            (
+                interval.is_some() && has_key,
+                "`once_for` excludes `at_most_every`: to pace the keys, give `at_most_every` to a second job with \
+                 another name, and inside its `run`, call the keys until one has run",
+            ),
             (self.has_key_lock && !has_key, "`lock_per_key` needs `once_for`"),
-            (self.has_key_lock && interval.is_some(), "`lock_per_key` excludes `at_most_every`, which spans all keys"),
             (retries && !self.has_ledger(), "retries need `once_per`, `once_for` or `at_most_every`"),
             (retries && no_retry_after_failure, "`no_retry_after_failure` excludes `retry_backoff` and `max_attempts`"),
         ];

@@ -7,7 +7,7 @@
 use std::time::{Duration, Instant};
 
 use super::{
-    due::Verdict, error::JobError, ledger, protocol::Skip, row::Row, singleton::SingletonJob, snapshot::Snapshot,
+    error::JobError, ledger, protocol::Skip, row::Row, singleton::SingletonJob, snapshot::Snapshot,
     sql::listing::unsuccessful_keys,
 };
 use crate::{
@@ -149,9 +149,7 @@ impl SingletonJob {
         snapshot: &Snapshot,
         may_wait: bool,
     ) -> Result<(), Skip> {
-        if let Verdict::NotDue(next) = self.verdict(snapshot) {
-            return Err(self.not_due(snapshot, next));
-        }
+        self.skip_if_not_due(snapshot)?;
         let holder = match holder {
             Some(holder) => Some(describe_session::<D, C>(conn, holder).await.map_err(JobError::from)?.for_error()),
             None => None,

@@ -82,25 +82,17 @@ impl Policy {
         self.backoff.is_some() || self.max_attempts.is_some()
     }
 
-    /// Decides whether the job is due at `now`. `last` is the job's last run, which is checked against the interval or
-    /// period. `last_for_key` is the last run for the requested key, if there is one. Both must allow a new run.
-    pub(super) fn verdict(&self, now: SystemTime, last: Option<PastRun>, last_for_key: Option<PastRun>) -> Verdict {
-        let last = last
-            .filter(|_| self.interval.or(self.period).is_some())
-            .map(|past| self.next_due(now, past, self.interval));
-        let last_for_key = last_for_key.map(|past| self.next_due(now, past, None));
-        match [last, last_for_key].into_iter().flatten().collect::<Option<Vec<_>>>() {
-            None => Verdict::NotDue(None),
-            Some(times) => match times.into_iter().max().filter(|&next| next > now) {
-                Some(next) => Verdict::NotDue(Some(next)),
-                None => Verdict::Due,
-            },
+    /// Decides whether the job is due at `now`. `last` is the last run for the job's key, periods or interval.
+    pub(super) fn verdict(&self, now: SystemTime, last: PastRun) -> Verdict {
+        match self.next_due(now, last) {
+            Some(next) if next <= now => Verdict::Due,
+            next => Verdict::NotDue(next),
         }
     }
 
     /// Returns the earliest time at which another run may follow the run `past`, or `None` if no run may ever follow.
-    fn next_due(&self, now: SystemTime, past: PastRun, interval: Option<Duration>) -> Option<SystemTime> {
-        let next = self.retry_delay(past).or(interval).map(|wait| past.start_plus(now, wait));
+    fn next_due(&self, now: SystemTime, past: PastRun) -> Option<SystemTime> {
+        let next = self.retry_delay(past).or(self.interval).map(|wait| past.start_plus(now, wait));
         let Some(periods) = self.periods() else { return next };
         let Some(end) = past.period_end(now, periods) else { return Some(now) };
         // After a change of the offset or the clock, the period of the past run may not have begun yet. Delay a retry
@@ -174,19 +166,14 @@ mod tests {
         Policy { interval: Some(HOUR), ..Policy::default() }
     }
 
-    fn past(end: RunEnd, ago: Duration) -> Option<PastRun> {
-        Some(PastRun { started: NOW - ago, counts_from: NOW - ago, end, ..SUCCESS })
-    }
-
-    #[test]
-    fn a_job_that_never_ran_is_due() {
-        assert_eq!(hourly().verdict(NOW, None, None), Verdict::Due);
+    fn past(end: RunEnd, ago: Duration) -> PastRun {
+        PastRun { started: NOW - ago, counts_from: NOW - ago, end, ..SUCCESS }
     }
 
     #[test]
     fn an_interval_is_over_to_the_microsecond() {
         const MICROSECOND: Duration = Duration::from_micros(1);
-        let ran = |ago| hourly().verdict(NOW, past(RunEnd::Succeeded, ago), None);
+        let ran = |ago| hourly().verdict(NOW, past(RunEnd::Succeeded, ago));
         assert_eq!(ran(HOUR - MICROSECOND), Verdict::NotDue(Some(NOW + MICROSECOND)));
         assert_eq!(ran(HOUR), Verdict::Due);
     }
@@ -194,41 +181,35 @@ mod tests {
     #[test]
     fn a_key_that_succeeded_is_never_due_again() {
         let ran = past(RunEnd::Succeeded, 1000 * HOUR);
-        assert_eq!(Policy::default().verdict(NOW, ran, ran), Verdict::NotDue(None));
-        assert_eq!(Policy::default().verdict(NOW, ran, None), Verdict::Due, "another key");
-    }
-
-    #[test]
-    fn with_an_interval_and_a_key_both_must_allow_the_run() {
-        let (recent, long_ago) = (past(RunEnd::Succeeded, HOUR / 2), past(RunEnd::Succeeded, 2 * HOUR));
-        assert_eq!(hourly().verdict(NOW, recent, None), Verdict::NotDue(Some(NOW + HOUR / 2)), "a new key, too soon");
-        assert_eq!(hourly().verdict(NOW, long_ago, long_ago), Verdict::NotDue(None), "an old key, late enough");
-        assert_eq!(hourly().verdict(NOW, long_ago, None), Verdict::Due);
+        assert_eq!(Policy::default().verdict(NOW, ran), Verdict::NotDue(None));
     }
 
     #[test]
     fn a_failed_run_is_due_again_at_once_unless_retries_are_off() {
         let failed = past(RunEnd::Failed, HOUR / 2);
         let no_retry = Policy { no_retry_after_failure: true, ..hourly() };
-        assert_eq!(hourly().verdict(NOW, failed, failed), Verdict::Due);
-        assert_eq!(no_retry.verdict(NOW, failed, None), Verdict::NotDue(Some(NOW + HOUR / 2)));
-        assert_eq!(no_retry.verdict(NOW, None, failed), Verdict::NotDue(None));
+        assert_eq!(hourly().verdict(NOW, failed), Verdict::Due);
+        assert_eq!(no_retry.verdict(NOW, failed), Verdict::NotDue(Some(NOW + HOUR / 2)));
+        assert_eq!(Policy { interval: None, ..no_retry }.verdict(NOW, failed), Verdict::NotDue(None));
     }
 
     #[test]
     fn an_abandoned_run_is_due_again_at_once_or_after_the_configured_time() {
         let abandoned = past(RunEnd::Abandoned, HOUR / 2);
         let later = Policy { abandoned_after: 2 * HOUR, ..hourly() };
-        assert_eq!(hourly().verdict(NOW, abandoned, abandoned), Verdict::Due);
-        assert_eq!(later.verdict(NOW, abandoned, None), Verdict::NotDue(Some(NOW + HOUR * 3 / 2)));
-        assert_eq!(later.verdict(NOW, None, abandoned), Verdict::NotDue(Some(NOW + HOUR * 3 / 2)));
+        assert_eq!(hourly().verdict(NOW, abandoned), Verdict::Due);
+        assert_eq!(later.verdict(NOW, abandoned), Verdict::NotDue(Some(NOW + HOUR * 3 / 2)));
+        assert_eq!(
+            Policy { interval: None, ..later }.verdict(NOW, abandoned),
+            Verdict::NotDue(Some(NOW + HOUR * 3 / 2))
+        );
     }
 
     #[test]
     fn a_run_far_in_the_future_counts_from_when_it_was_first_seen() {
         let seen = |counts_from| {
-            let ahead = Some(PastRun { started: NOW + 1000 * HOUR, counts_from, ..SUCCESS });
-            hourly().verdict(NOW, ahead, None)
+            let ahead = PastRun { started: NOW + 1000 * HOUR, counts_from, ..SUCCESS };
+            hourly().verdict(NOW, ahead)
         };
         assert_eq!(seen(NOW + 1000 * HOUR), Verdict::NotDue(Some(NOW + HOUR)), "now");
         assert_eq!(seen(NOW + HOUR / 4), Verdict::NotDue(Some(NOW + HOUR)), "before the clock was set back again");
@@ -238,9 +219,8 @@ mod tests {
 
     #[test]
     fn a_run_that_seemed_to_be_in_the_future_counts_from_its_start_once_the_clock_is_right() {
-        let verdict = |started: SystemTime| {
-            hourly().verdict(NOW, Some(PastRun { started, counts_from: NOW - HOUR * 3, ..SUCCESS }), None)
-        };
+        let verdict =
+            |started: SystemTime| hourly().verdict(NOW, PastRun { started, counts_from: NOW - HOUR * 3, ..SUCCESS });
         assert_eq!(verdict(NOW - HOUR / 4), Verdict::NotDue(Some(NOW + HOUR * 3 / 4)));
         assert_eq!(verdict(NOW - HOUR), Verdict::Due);
     }
@@ -248,8 +228,8 @@ mod tests {
     #[test]
     fn a_run_less_than_an_interval_in_the_future_counts_from_its_start() {
         let started = NOW + HOUR / 4;
-        let soon = Some(PastRun { started, counts_from: NOW, ..SUCCESS });
-        assert_eq!(hourly().verdict(NOW, soon, None), Verdict::NotDue(Some(started + HOUR)));
+        let soon = PastRun { started, counts_from: NOW, ..SUCCESS };
+        assert_eq!(hourly().verdict(NOW, soon), Verdict::NotDue(Some(started + HOUR)));
     }
 
     #[test]
@@ -277,7 +257,7 @@ mod tests {
                 clock = clock + MINUTE * minutes - MINUTE * back;
                 since_run += MINUTE * minutes;
                 undisturbed = if back > 0 { Duration::ZERO } else { undisturbed + MINUTE * minutes };
-                if hourly().verdict(clock, past, None) == Verdict::Due {
+                if past.is_none_or(|past| hourly().verdict(clock, past) == Verdict::Due) {
                     assert!(since_run >= HOUR, "the next run after {since_run:?}");
                     past = Some(PastRun { started: clock, counts_from: clock, ..SUCCESS });
                     (since_run, undisturbed) = (Duration::ZERO, Duration::ZERO);

@@ -84,7 +84,7 @@ impl SingletonJob {
         tracker: &mut LockTracker,
         started: &Started,
     ) -> Result<(), JobError> {
-        let rows = Rows { with_job_row: self.commits_job_row_with_work(), ..self.rows() };
+        let rows = self.own_row();
         let atomicity = match tracker.check_transaction::<D, C>(conn).await {
             Ok(atomicity) => atomicity,
             Err(source) => {

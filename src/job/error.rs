@@ -277,7 +277,7 @@ pub enum JobError {
     },
 
     /// [`make_due`](super::SingletonJob::make_due) or [`allow_repeat`](super::SingletonJob::allow_repeat) has changed
-    /// nothing, because the call names no key, although the job has no periods and its last run was for a key.
+    /// nothing, because the call concerns neither a key nor a period, although the job's last run was for a key.
     #[error(
         "job `{job}` was not changed: it has run for keys, and the call names none; add `once_for` with the key that \
          needs the repair; work without a key becomes due without a repair",

@@ -106,36 +106,27 @@ pub(super) async fn update<D: Driver<C>, C>(conn: &mut C, update: &Fragment, aut
 
 /// Stores `flags` in the `row` of this session's run, without a commit.
 pub(super) async fn set_flags<D: Driver<C>, C>(conn: &mut C, row: Rows<'_>, flags: u64) -> QueryResult<()> {
-    write_in_transaction::<D, C>(conn, row, &sql::set_flags(row, flags), 1).await
+    write_in_transaction::<D, C>(conn, row, &sql::set_flags(row, flags)).await
 }
 
-/// Executes an `UPDATE` of this session's run in the open transaction. Returns `NotFound` if it matches fewer than
-/// `needed` rows.
-async fn write_in_transaction<D: Driver<C>, C>(
-    conn: &mut C,
-    rows: Rows<'_>,
-    update: &Fragment,
-    needed: usize,
-) -> QueryResult<()> {
+/// Executes an `UPDATE` of this session's run in the open transaction. Returns `NotFound` if it matches no row.
+async fn write_in_transaction<D: Driver<C>, C>(conn: &mut C, rows: Rows<'_>, update: &Fragment) -> QueryResult<()> {
     // Don't retry if the server rolled back the transaction, because its earlier writes are gone.
     let written = retry!(D, conn, RetryOn::UnreadableError, write_own_run::<D, C>(conn, rows, update).await);
-    (written.map_err(|failed| failed.error)? >= needed).ok_or(Error::NotFound)
+    (written.map_err(|failed| failed.error)? > 0).ok_or(Error::NotFound)
 }
 
 /// Records that this session's run succeeded. The record is committed atomically with any changes that the
 /// closure left uncommitted. Returns `NotFound` if the last run in the ledger does not belong to this session, or if
-/// `flags` are given and the run's own row does not have them. With `flags`, the commit may have taken effect despite
-/// an error.
+/// `flags` are given and the row does not have them. With `flags`, `rows` must be the run's own row, and the commit may
+/// have taken effect despite an error.
 pub(super) async fn commit_success<D: Driver<C>, C>(
     conn: &mut C,
     rows: Rows<'_>,
     flags: Option<u64>,
 ) -> QueryResult<()> {
-    let (end, needed) = match flags {
-        Some(flags) => (sql::end_if_flagged(rows, flags), rows.count()),
-        None => (sql::end(rows, None), 1),
-    };
-    write_in_transaction::<D, C>(conn, rows, &end, needed).await?;
+    let end = flags.map_or_else(|| sql::end(rows, None), |flags| sql::end_if_flagged(rows, flags));
+    write_in_transaction::<D, C>(conn, rows, &end).await?;
     let Err(first) = commit::<D, C>(conn).await else { return Ok(()) };
     D::clear_cache(conn);
     // A second `COMMIT` that succeeds proves nothing, because it may have had nothing to commit. The first `COMMIT` may

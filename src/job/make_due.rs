@@ -59,7 +59,6 @@ impl SingletonJob {
     async fn try_to_waive<D: Driver<C>, C>(&self, conn: &mut C, purpose: Purpose) -> Result<Option<MadeDue>, JobError> {
         let snapshot = self.committed_snapshot::<D, C>(conn).await?;
         self.check_format(&snapshot)?;
-        self.refuse_if_key_is_missing::<D, C>(conn, &snapshot, purpose).await?;
         let last = self.relevant_row(&snapshot);
         let periods = self.periods_to_repair(last);
         let now = self.clock::<D, C>(conn, &snapshot).await?;
@@ -81,6 +80,7 @@ impl SingletonJob {
                 NamedPeriod::Recorded { .. } => {}
             }
         }
+        self.refuse_if_key_is_missing::<D, C>(conn, &snapshot, purpose).await?;
         let waiver = match (last, purpose) {
             // Write even if the ledger has no run, because only the write detects an outdated table without rows.
             (None, _) => sql::waive_nothing(self.rows()),
@@ -108,20 +108,20 @@ impl SingletonJob {
         Ok((is_written || !needs_waiver).then(|| made_due(needs_waiver)))
     }
 
-    /// Refuses a call without a key if the job has no periods and its last run was for a key. A waiver would not make
-    /// that key due.
+    /// Refuses a call without a key if the run that it would waive was for a key. The waiver would not make that key due.
     async fn refuse_if_key_is_missing<D: Driver<C>, C>(
         &self,
         conn: &mut C,
         snapshot: &Snapshot,
         purpose: Purpose,
     ) -> Result<(), JobError> {
-        // `allow_repeat` without a key is the way to end the interval that a job's keys share.
-        let ends_interval = purpose == Purpose::Repeat && self.policy.interval.is_some();
-        let has_periods = self.policy.period.is_some() || self.named_period.is_some() || snapshot.has_periods();
-        let Some(row) = snapshot.job.as_ref().filter(|_| self.key.is_none() && !has_periods && !ends_interval) else {
+        // A key's run delays an interval of the same name, and `allow_repeat` ends that interval early. But if the job has
+        // periods, its last period would inherit the waiver.
+        let ends_interval = purpose == Purpose::Repeat && self.policy.interval.is_some() && !snapshot.has_periods();
+        if self.key.is_some() || self.is_for_periods(snapshot) || ends_interval {
             return Ok(());
-        };
+        }
+        let Some(row) = &snapshot.job else { return Ok(()) };
         self.had_no_key::<D, C>(conn, row).await?.ok_or_else(|| JobError::NoKey { job: self.name().clone() })
     }
 
@@ -141,7 +141,7 @@ impl SingletonJob {
             // The ledger does not know the length of an interval, so a success counts unless a schedule ends it.
             let job = self.with_periods(periods);
             let has_schedule = self.key.is_none() && job.has_ledger();
-            let is_over = has_schedule && job.policy.verdict(now, Some(last.run()), None) == Verdict::Due;
+            let is_over = has_schedule && job.policy.verdict(now, last.run()) == Verdict::Due;
             return is_over.ok_or_else(|| self.already_succeeded(last, periods));
         }
         // After a change of the clock or the offset, the failed run may count for a period that has not begun. The next
@@ -170,14 +170,13 @@ impl SingletonJob {
     }
 
     fn rows_to_waive(&self, snapshot: &Snapshot) -> Rows<'_> {
-        // A waiver in the job row would make all of the job's work due, so a key gets none there. It would also erase
-        // the flag that shows a key's run in that row, and the run would then pass for the job's last period.
-        let is_for_period = self.policy.interval.is_none() && (self.policy.period.is_some() || snapshot.has_periods());
+        if !self.is_for_periods(snapshot) {
+            return self.own_row();
+        }
+        // A waiver would erase the flag that shows a key's run in the job row, and that run would then pass for the job's
+        // last period.
         let shows_key = snapshot.job.as_ref().and_then(Row::flags).is_some_and(|flags| flags.is_for_key);
-        let with_job_row = self.key.is_none() && !(is_for_period && shows_key);
-        // The period row inherits the waiver from the job row, but only until a key with an interval overwrites that
-        // row. So write to both rows.
-        Rows { with_job_row, key: self.key.as_deref().or(is_for_period.then_some(PERIOD_KEY)), ..self.rows() }
+        Rows { with_job_row: !shows_key, key: Some(PERIOD_KEY), ..self.rows() }
     }
 
     /// Like [`rows_to_waive`](Self::rows_to_waive), but avoids a row that the transaction of a run may have locked.

@@ -83,8 +83,8 @@ impl SingletonJob {
 
     /// Decides which work the caller means. Returns the job with the schedule to record, and the result of the call.
     fn work_to_mark(&self, snapshot: &Snapshot, now: SystemTime) -> Result<(Self, MarkedDone), JobError> {
-        let last = if self.may_have_periods() { snapshot.last_period() } else { self.relevant_row(snapshot) };
-        let recorded = last.and_then(Row::periods).filter(|_| self.may_have_periods());
+        let last = self.relevant_row(snapshot);
+        let recorded = last.and_then(Row::periods);
         let periods = self.periods_to_repair(last);
         let named = self.named_period.map(|start| self.find_period(start, last, now)).transpose()?;
         // With another schedule, the call can choose a period that the job has yet to run, whose run is then skipped. A

@@ -19,6 +19,20 @@
 // * Each run writes all columns, including its *flags* (see `flags`). A ledger may also hold runs without flags (see
 //   `snapshot`), and *untracked* runs, which left all six columns unchanged (see `row`). Both must stay readable.
 //
+// # The rows of each kind of run
+//
+// A run is for a period, an interval or a key, and never for two of them. So a single row decides whether it is due.
+//
+// | the run is for           | it writes              | the row that decides | a repair waives        |
+// |--------------------------|------------------------|----------------------|------------------------|
+// | a period                 | job row and period row | period row           | job row and period row |
+// | an interval              | job row                | job row              | job row                |
+// | a key, without periods   | job row and key row    | key row              | key row                |
+// | a key, beside periods    | key row                | key row              | key row                |
+//
+// For a period, the job row decides instead if it has a later run without a key (`Snapshot::last_period`). The repair of
+// a period leaves out a job row that shows a key's run, and a period row that a run in progress may have locked.
+//
 // # The steps of a run
 //
 // `blocking` and `nonblocking` contain the public methods. They acquire the locks and call the closure, and use shared

@@ -16,15 +16,9 @@ pub(super) enum NamedPeriod<'a> {
 }
 
 impl SingletonJob {
-    /// Returns whether a repair may concern a period. A caller need not repeat the job's `once_per`, so only a key or
-    /// an interval rules that out.
-    pub(super) fn may_have_periods(&self) -> bool {
-        self.key.is_none() && self.policy.interval.is_none()
-    }
-
     /// Returns the periods that a repair refers to. If the caller gives none, they are those of the `last` run.
     pub(super) fn periods_to_repair(&self, last: Option<&Row>) -> Option<Periods> {
-        self.policy.periods().or(last.and_then(Row::periods)).filter(|_| self.may_have_periods())
+        self.policy.periods().filter(|_| self.key.is_none()).or(last.and_then(Row::periods))
     }
 
     pub(super) fn with_periods(&self, periods: Option<Periods>) -> Self {

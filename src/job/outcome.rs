@@ -62,9 +62,6 @@ pub enum NotDueReason {
     /// The last allowed attempt has failed or was abandoned. A job with
     /// [`fail_if_given_up`](crate::job::SingletonJob::fail_if_given_up) returns an error instead.
     GivenUp,
-    /// The key has not run or was made due, and [`at_most_every`](crate::job::SingletonJob::at_most_every) delays it
-    /// after the run of another key.
-    AwaitingInterval,
 }
 
 impl fmt::Display for NotDueReason {
@@ -73,7 +70,6 @@ impl fmt::Display for NotDueReason {
             Self::Succeeded => "it has already succeeded",
             Self::AwaitingRetry => "its last run has not succeeded, and it is waiting for a retry",
             Self::GivenUp => "its last run has not succeeded, and it is given up",
-            Self::AwaitingInterval => "another key has run too recently",
         })
     }
 }
@@ -114,8 +110,7 @@ pub struct JobRun {
 #[non_exhaustive]
 pub struct JobStatus {
     /// The number of runs that were started for the requested key, or for the whole job if no key was requested. Once
-    /// a job has periods, the runs of its keys no longer add to the job's count, unless those runs use
-    /// [`at_most_every`](crate::job::SingletonJob::at_most_every).
+    /// a job has periods, the runs of its keys no longer add to the job's count.
     pub runs: u64,
     /// The [period](crate::job::SingletonJob::once_per) of the last run, if that run was for a period and the ledger
     /// has recorded which. To repair that run, pass `period.start` to

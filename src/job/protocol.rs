@@ -87,10 +87,10 @@ impl SingletonJob {
         self.is_transactional && self.has_ledger() && !D::is_in_test_transaction(conn)
     }
 
-    /// Returns whether the job row can affect when this job is due. For a key without an interval, only the key's row
-    /// matters.
-    pub(super) fn depends_on_job_row(&self) -> bool {
-        self.key.is_none() || self.policy.interval.is_some()
+    /// Returns whether the call concerns the job's periods. A repair or a query need not repeat the job's `once_per`, so
+    /// the ledger decides if the job has no period, key or interval.
+    pub(super) fn is_for_periods(&self, snapshot: &Snapshot) -> bool {
+        self.key.is_none() && (self.policy.period.is_some() || self.policy.interval.is_none() && snapshot.has_periods())
     }
 
     /// Returns the rows that a run writes.
@@ -100,25 +100,20 @@ impl SingletonJob {
     }
 
     /// Returns the run's *own row*: the row of its key or period, or else the job row.
+    ///
+    /// The transaction of `run_transaction` writes no other row. Other keys may update the job row during the run, and
+    /// under snapshot isolation, such a conflict would roll the transaction back.
     pub(super) fn own_row(&self) -> Rows<'_> {
         Rows { with_job_row: self.rows().key.is_none(), ..self.rows() }
     }
 
-    /// Returns whether the transaction of `run_transaction` also records the success in the job row. Other keys may
-    /// update that row during the run, and under snapshot isolation, such a conflict rolls the transaction back. So the
-    /// row is included only if it decides when the job is due.
-    pub(super) fn commits_job_row_with_work(&self) -> bool {
-        self.policy.interval.is_some()
-    }
-
-    /// Returns the row with the last run for this job's key, periods or interval. For a job with none of these options,
-    /// returns the row that represents the job as a whole.
+    /// Returns the row with the last run for this job's key, periods or interval, which decides whether the job is due.
+    /// For a job with none of these options, returns the row that represents the job as a whole.
     pub(super) fn relevant_row<'a>(&self, snapshot: &'a Snapshot) -> Option<&'a Row> {
-        match (&self.key, self.policy.period, self.policy.interval) {
-            (Some(_), ..) => snapshot.key.as_ref(),
-            (_, Some(_), _) => snapshot.last_period(),
-            (.., Some(_)) => snapshot.job.as_ref(),
-            _ => snapshot.summary(),
+        match self.key {
+            Some(_) => snapshot.key.as_ref(),
+            None if self.is_for_periods(snapshot) => snapshot.last_period(),
+            None => snapshot.job.as_ref(),
         }
     }
 
@@ -195,18 +190,8 @@ impl SingletonJob {
 
     /// Returns a [`Skip`] if `snapshot`, which was read without holding the lock, proves that the job is not due.
     pub(super) fn skip_if_certainly_not_due(&self, snapshot: &Snapshot) -> Result<(), Skip> {
-        let is_certain = self.deciding_rows(snapshot).into_iter().flatten().all(|row| self.is_conclusive(row));
-        match self.verdict(snapshot) {
-            Verdict::NotDue(next) if is_certain => Err(self.not_due(snapshot, next)),
-            _ => Ok(()),
-        }
-    }
-
-    /// Returns whether a "not due" verdict that is based on `row` can be trusted, even though the row was read without
-    /// holding the lock.
-    fn is_conclusive(&self, row: &Row) -> bool {
-        let is_final = row.reader.reads_committed && row.has_ended() && !row.is_in_future();
-        is_final || !row.is_for_key() && !self.depends_on_job_row()
+        let is_final = |row: &Row| row.reader.reads_committed && row.has_ended() && !row.is_in_future();
+        if self.relevant_row(snapshot).is_some_and(is_final) { self.skip_if_not_due(snapshot) } else { Ok(()) }
     }
 
     pub(super) async fn snapshot<D: Driver<C>, C>(&self, conn: &mut C) -> Result<Snapshot, JobError> {
@@ -223,33 +208,26 @@ impl SingletonJob {
         snapshot.rows().all(Row::is_upgraded).ok_or_else(|| JobError::OutdatedLedger { job: self.name().clone() })
     }
 
-    /// Returns the two rows that decide whether the job is due: the last run for its period or interval, and the last
-    /// run for its key.
-    fn deciding_rows<'a>(&self, snapshot: &'a Snapshot) -> [Option<&'a Row>; 2] {
-        let last = if self.policy.period.is_some() { snapshot.last_period() } else { snapshot.job.as_ref() };
-        // A key that was made due does not wait for the interval, unless its retry would be the interval's second
-        // success. The repeat of a success never waits, because the caller has asked for a second one.
-        let has_succeeded = |row: Option<&Row>| row.and_then(Row::succeeded_at).is_some();
-        let may_be_early = snapshot.is_key_waived() && (has_succeeded(snapshot.key.as_ref()) || !has_succeeded(last));
-        [last.filter(|_| !may_be_early), snapshot.key.as_ref()]
+    /// Returns a [`Skip`] if the job is not due. The caller must have ruled out that the last run is still running.
+    pub(super) fn skip_if_not_due(&self, snapshot: &Snapshot) -> Result<(), Skip> {
+        let Some((row, past)) = self.relevant_row(snapshot).and_then(|row| Some((row, row.past_run()?))) else {
+            return Ok(());
+        };
+        match self.policy.verdict(row.reader.now.0, past) {
+            Verdict::Due => Ok(()),
+            Verdict::NotDue(next) => Err(self.not_due(snapshot, row, next)),
+        }
     }
 
-    pub(super) fn verdict(&self, snapshot: &Snapshot) -> Verdict {
-        let [last, last_for_key] = self.deciding_rows(snapshot).map(|row| row?.past_run());
-        snapshot.reader().map_or(Verdict::Due, |reader| self.policy.verdict(reader.now.0, last, last_for_key))
-    }
-
-    /// Returns the [`Skip`] for a job that is not due. If the job is given up (its last allowed attempt did not
-    /// succeed), this method also logs the error `GivenUp`. It returns that error instead if the job has
-    /// `fail_if_given_up`, or if the run has committed a part of its work, because no option has asked for that case.
-    /// The caller must have ruled out that the last run is still running.
-    pub(super) fn not_due(&self, snapshot: &Snapshot, next: Option<SystemTime>) -> Skip {
+    /// Returns the [`Skip`] for a job that is not due because of the run in `row`. If the job is given up (its last
+    /// allowed attempt did not succeed), this method also logs the error `GivenUp`. It returns that error instead if the
+    /// job has `fail_if_given_up`, or if the run has committed a part of its work, because no option has asked for that
+    /// case.
+    fn not_due(&self, snapshot: &Snapshot, row: &Row, next: Option<SystemTime>) -> Skip {
         if let Some(other) = self.shorter_schedule(snapshot) {
             return JobError::TwoSchedules { job: self.name().clone(), other }.into();
         }
-        let Some((row, past)) = self.relevant_row(snapshot).and_then(|row| Some((row, row.past_run()?))) else {
-            return Skip::NotDue(NotDueReason::AwaitingInterval, next);
-        };
+        let past = row.run();
         if past.end == RunEnd::Succeeded {
             return Skip::NotDue(NotDueReason::Succeeded, next);
         }

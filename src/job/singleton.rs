@@ -224,7 +224,7 @@ impl SingletonJob {
     }
 
     /// Limits the job to one successful run in each `interval`, measured from the start of that run to the start of the
-    /// next. The limit applies to all [keys](Self::once_for) of the job together.
+    /// next.
     ///
     /// A run's start time is taken before any wait for the ledger. So if that table is locked for a while, as during a
     /// backup, two closures can start less than `interval` apart.
@@ -237,7 +237,7 @@ impl SingletonJob {
     /// the runs of each count for both, so the job with the longer interval may never be due.
     ///
     /// `interval` must be greater than zero and at most [`MAX_INTERVAL`](Self::MAX_INTERVAL). Otherwise
-    /// [`run`](Self::run) returns an error before any I/O.
+    /// [`run`](Self::run) returns an error before any I/O. This option can't be combined with `once_per` or `once_for`.
     pub fn at_most_every(mut self, interval: Duration) -> Self {
         self.policy.interval = Some(interval);
         self
@@ -249,10 +249,8 @@ impl SingletonJob {
     /// with [`JobError::OtherKeyRunning`]. To avoid that, add [`lock_per_key`](Self::lock_per_key) or
     /// [`wait_for_lock`](Self::wait_for_lock).
     ///
-    /// If the job also has [`at_most_every`](Self::at_most_every), it runs only when both the key and the interval
-    /// allow a run. The interval counts from the job's last run, but if the job also has periods, runs for keys without
-    /// `at_most_every` don't count. If that last run has failed, the key's run counts as its retry: it is due at once
-    /// by default, and otherwise as the retry options allow.
+    /// This option can't be combined with `once_per` or `at_most_every`. To run at most one key in each interval, give
+    /// `at_most_every` to a second job with another name. Inside its `run`, call the keys until one has run.
     ///
     /// The key must be 1 to [`MAX_KEY_BYTES`](Self::MAX_KEY_BYTES) bytes long. Otherwise [`run`](Self::run) returns an
     /// error before any I/O.
@@ -281,8 +279,6 @@ impl SingletonJob {
     /// Each key's lock has its own sequence of fencing tokens, so a system that checks them must keep a separate
     /// highest token for each key. If you add this option to a job that uses tokens,
     /// [continue the old sequence](crate::docs::fencing#when-a-lock-gets-a-new-name).
-    ///
-    /// This option can't be combined with `at_most_every`.
     pub fn lock_per_key(mut self) -> Self {
         self.has_key_lock = true;
         self

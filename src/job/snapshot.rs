@@ -1,8 +1,8 @@
 //! Combines the ledger rows of one job, and determines which row describes the job's last period.
 //!
-//! The run of a period is written to two rows: the job row, and the *period row*, which has a reserved key. If a job
-//! has periods, the runs of its keys are written to the job row only if they use `at_most_every`. The period row keeps
-//! the record of the last period when such a run overwrites the job row.
+//! The run of a period is written to two rows: the job row, and the *period row*, which has a reserved key. Once a job
+//! has periods, the runs of its keys leave the job row alone. But a stored ledger may have a key's run there, as
+//! `tests/formats/written/0.7.0-paced-keys.sql` does. The period row then keeps the record of the last period.
 //!
 //! Stored runs without [flags](super::flags) follow other rules. Such a run is always in the job row, whether it was
 //! for a period or for a key, and never in the period row. So the period row may be missing, or may show an earlier
@@ -53,11 +53,6 @@ impl Snapshot {
     /// whose periods were all recorded without flags.
     pub(super) fn has_periods(&self) -> bool {
         self.period.is_some() || self.job.as_ref().and_then(Row::flags).is_some_and(|flags| flags.is_for_period)
-    }
-
-    /// Returns whether the key's last run is waived.
-    pub(super) fn is_key_waived(&self) -> bool {
-        self.key.as_ref().is_some_and(Row::is_waived)
     }
 
     /// Returns whether a later run has the same connection id and the same lock as the run in `row`, which can happen

@@ -126,10 +126,6 @@ pub(super) struct Rows<'a> {
 }
 
 impl Rows<'_> {
-    pub(super) fn count(self) -> usize {
-        self.keys().count()
-    }
-
     fn keys(self) -> impl Iterator<Item = Fragment> {
         self.with_job_row.then(|| raw("x''")).into_iter().chain(self.key.map(bytes))
     }
@@ -325,11 +321,10 @@ pub(super) fn set_flags(row: Rows<'_>, flags: u64) -> Fragment {
     )
 }
 
-/// Records a success like [`end`], but matches the run's own row only if the write of [`set_flags`] is still there. A
+/// Records a success like [`end`], but matches the run's own `row` only if the write of [`set_flags`] is still there. A
 /// cluster can roll a transaction back without reporting that, and without removing its savepoints.
-pub(super) fn end_if_flagged(rows: Rows<'_>, flags: u64) -> Fragment {
-    let own_key = rows.key.map_or(raw("x''"), bytes);
-    sql("? AND (job_key <> ? OR waived_run IN (runs, ?))", [end(rows, None), own_key, number(flags)])
+pub(super) fn end_if_flagged(row: Rows<'_>, flags: u64) -> Fragment {
+    sql("? AND waived_run IN (runs, ?)", [end(row, None), number(flags)])
 }
 
 /// Copies the result of a key's run to the job row. `key_lock` is the lock that the run held. The statement always

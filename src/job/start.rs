@@ -3,7 +3,6 @@
 use std::time::{Duration, SystemTime};
 
 use super::{
-    due::Verdict,
     error::JobError,
     flags::RunFlags,
     ledger,
@@ -52,7 +51,7 @@ impl SingletonJob {
                 .map(|(snapshot, at)| (snapshot, Some(at)))?,
             None => (self.read_if_due::<D, C>(conn, autocommits).await?, None),
         };
-        let is_in_job_row = self.depends_on_job_row() || !self.has_periods::<D, C>(conn, &snapshot).await?;
+        let is_in_job_row = self.key.is_none() || !self.has_period_to_keep::<D, C>(conn, &snapshot).await?;
         let values = self.start_values(&snapshot, self.shares_transaction::<D, C>(conn));
         let period = self.policy.periods().zip(at).map(|(periods, at)| periods.at(at));
         let own = &values[usize::from(self.rows().key.is_some())];
@@ -127,13 +126,13 @@ impl SingletonJob {
             // The run under the other lock may have ended since the first read, so read its result.
             snapshot = self.snapshot::<D, C>(conn).await?;
         }
-        let Verdict::NotDue(next) = self.verdict(&snapshot) else { return Ok(snapshot) };
+        let Err(skip) = self.skip_if_not_due(&snapshot) else { return Ok(snapshot) };
         let ended = match snapshot.rows().any(Row::is_in_future) {
             true => ledger::write::<D, C>(conn, &sql::count_from_now(self.rows()), false).await.map(drop),
             false => ledger::end_read::<D, C>(conn, snapshot.autocommits()).await,
         };
         ended.map_err(|failed| self.ledger_error(failed))?;
-        Err(self.not_due(&snapshot, next))
+        Err(skip)
     }
 
     /// Returns whether this key or period has an unfinished run under a lock that we don't hold. That happens if the
@@ -143,9 +142,9 @@ impl SingletonJob {
         unfinished.is_some_and(|row| ![self.lock_name(), self.job_lock()].contains(&snapshot.lock_of(row, self.name())))
     }
 
-    /// Returns whether the ledger shows that the job has run with periods. If so, the run of a key must not overwrite
-    /// the job row, unless that run uses `at_most_every`.
-    async fn has_periods<D: Driver<C>, C>(&self, conn: &mut C, snapshot: &Snapshot) -> Result<bool, JobError> {
+    /// Returns whether the job row may hold the run of a period, which the run of a key must not overwrite. Unlike
+    /// [`Snapshot::has_periods`], this also covers a run without flags.
+    async fn has_period_to_keep<D: Driver<C>, C>(&self, conn: &mut C, snapshot: &Snapshot) -> Result<bool, JobError> {
         let is_recent = |row: &Row| row.reader.now.0 < row.started.0 + MAX_AGE_OF_UNFLAGGED_PERIOD;
         match &snapshot.job {
             _ if snapshot.has_periods() => Ok(true),
@@ -161,19 +160,18 @@ impl SingletonJob {
         // A NULL in `key_lock` stands for the lock that has the job's name.
         let lock = Some(self.lock_name()).filter(|lock| lock != self.name());
         let next_run = |row: Option<&Row>| row.map_or(1, |row| row.runs.saturating_add(1));
-        let values_after = |row: Option<&Row>, can_give_up: bool| {
-            // After a waiver for a key, the attempts that the job row counts for an interval start again too.
-            let retried = row.filter(|_| !snapshot.is_key_waived());
+        // The job row shows a key's run only as a summary, so there the run is neither given up nor in a transaction.
+        let values_after = |row: Option<&Row>, is_own: bool| {
             let attempt =
-                retried.and_then(|row| Some(self.policy.next_attempt(row.reader.now.0, row.past_run()?))).unwrap_or(1);
+                row.and_then(|row| Some(self.policy.next_attempt(row.reader.now.0, row.past_run()?))).unwrap_or(1);
             let (succeeded, failures) =
                 row.map(|row| row.corrections(self.count_abandoned(snapshot, row))).unwrap_or_default();
             let flags = RunFlags {
                 is_for_key: self.key.is_some(),
                 is_for_period: self.policy.period.is_some(),
-                is_last_if_failed: can_give_up && self.policy.is_last_if_failed(attempt),
-                is_last_if_abandoned: can_give_up && self.policy.is_last_attempt(attempt),
-                is_in_transaction: shares_transaction,
+                is_last_if_failed: is_own && self.policy.is_last_if_failed(attempt),
+                is_last_if_abandoned: is_own && self.policy.is_last_attempt(attempt),
+                is_in_transaction: is_own && shares_transaction,
                 has_committed: false,
             };
             Values {
@@ -185,13 +183,9 @@ impl SingletonJob {
                 flags,
             }
         };
-        let for_job_row = |mut values: Values| {
-            values.flags.is_in_transaction &= self.commits_job_row_with_work();
-            values
-        };
         let Some(periods) = self.policy.periods() else {
             return [
-                for_job_row(values_after(snapshot.job.as_ref(), self.depends_on_job_row())),
+                values_after(snapshot.job.as_ref(), self.key.is_none()),
                 values_after(snapshot.key.as_ref(), true),
             ];
         };
@@ -204,7 +198,8 @@ impl SingletonJob {
             failures: Some(last.map_or(0, |last| last.failures)),
             ..values_after(snapshot.last_period(), true)
         };
-        [for_job_row(values.clone()), Values { key_lock: Some(periods.encode()), ..values }]
+        let flags = RunFlags { is_in_transaction: false, ..values.flags };
+        [Values { flags, ..values.clone() }, Values { key_lock: Some(periods.encode()), ..values }]
     }
 
     /// Returns the number of abandoned runs that this start adds to the failures in `row`.

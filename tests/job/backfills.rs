@@ -107,18 +107,6 @@ mod slow {
 }
 
 #[test]
-fn a_period_that_was_made_due_stays_due_after_a_key_with_an_interval_has_run() {
-    let (database, [job, daily, key]) = (database_with_ledger(), jobs());
-    let mut conn = database.connect();
-    set_clock(&mut conn, HOUR);
-    assert_runs(&daily, &mut conn);
-    job.allow_repeat(&mut conn).unwrap();
-    set_clock(&mut conn, 2 * HOUR);
-    assert_runs(&key.at_most_every(MINUTE), &mut conn);
-    assert_runs(&daily, &mut conn);
-}
-
-#[test]
 fn making_a_period_due_does_not_turn_the_run_of_a_key_into_its_status() {
     let (database, [job, daily, key]) = (database_with_ledger(), jobs());
     let mut conn = database.connect();
@@ -130,7 +118,7 @@ fn making_a_period_due_does_not_turn_the_run_of_a_key_into_its_status() {
     set_clock(&mut conn, 2 * HOUR);
     run_and_fail(&daily, &mut conn);
     set_clock(&mut conn, 3 * HOUR);
-    assert_runs(&job.clone().once_for("other").at_most_every(MINUTE), &mut conn);
+    assert_runs(&job.clone().once_for("other"), &mut conn);
     job.make_due(&mut conn).unwrap();
     assert_eq!(database.health(&job), (None, 1));
     assert_eq!(assert_runs(&daily, &mut conn).attempt, 1);
@@ -193,7 +181,8 @@ fn a_run_recorded_without_flags_is_made_due_only_if_it_has_failed() {
     for succeeds in [false, true] {
         let [job, daily, _] = jobs();
         record_unflagged_run(&job, &mut conn, HOUR, "", succeeds);
-        assert_eq!(job.make_due(&mut conn).is_err(), succeeds);
+        let made_due = job.make_due(&mut conn).map(|made_due| made_due.changed);
+        assert_matches!((succeeds, made_due), (true, Err(JobError::AlreadySucceeded { .. })) | (false, Ok(true)));
         assert_eq!(run(&daily.max_attempts(1), &mut conn).unwrap() != RAN, succeeds);
     }
 }
@@ -214,13 +203,13 @@ fn a_job_with_only_keys_updates_a_status_that_was_recorded_without_flags() {
 }
 
 #[test]
-fn repeating_a_key_with_an_interval_runs_that_key_at_once_and_nothing_else() {
+fn repeating_a_key_runs_that_key_at_once_and_nothing_else() {
     let database = database_with_ledger();
     let mut conn = database.connect();
     for schedule in [SingletonJob::once_per, SingletonJob::at_most_every] {
         for order in [[0, 1], [1, 0]] {
             let job = job("redo");
-            let jobs = [schedule(job.clone(), DAY), job.clone().once_for("monday").at_most_every(DAY)];
+            let jobs = [schedule(job.clone(), DAY), job.once_for("monday")];
             for (day, index) in (0..).zip(order) {
                 set_clock(&mut conn, day * DAY);
                 assert_runs(&jobs[index], &mut conn);
@@ -229,9 +218,8 @@ fn repeating_a_key_with_an_interval_runs_that_key_at_once_and_nothing_else() {
             // After a backfill on the second day, that day's period has had no run yet.
             let _ = run(&nightly, &mut conn).unwrap();
             key.allow_repeat(&mut conn).unwrap();
-            let others = [nightly, job.once_for("tuesday").at_most_every(DAY)];
             for _ in ["before the key's run", "after it"] {
-                assert!(others.iter().all(|other| run(other, &mut conn).unwrap() != RAN), "{others:?}");
+                assert_matches!(run(&nightly, &mut conn), Ok(JobOutcome::NotDue { .. }));
                 let _ = run(&key, &mut conn).unwrap();
                 assert_eq!(database.status(&key).runs, 2);
             }
@@ -240,13 +228,12 @@ fn repeating_a_key_with_an_interval_runs_that_key_at_once_and_nothing_else() {
 }
 
 #[test]
-fn making_a_key_with_an_interval_due_starts_its_attempts_again() {
+fn the_retry_options_of_a_schedule_do_not_give_up_a_backfill() {
     let database = database_with_ledger();
     let mut conn = database.connect();
-    let key = job("attempts").once_for("a").at_most_every(DAY).max_attempts(3).fail_if_given_up();
-    (0..2).for_each(|_| run_and_fail(&key, &mut conn));
-    key.make_due(&mut conn).unwrap();
-    (0..3).for_each(|_| run_and_fail(&key, &mut conn));
-    assert_eq!(database.status(&key).runs, 5);
-    assert_matches!(run(&key, &mut conn), Err(JobError::GivenUp { attempts: 3, .. }));
+    for schedule in [SingletonJob::once_per, SingletonJob::at_most_every] {
+        let job = job("attempts");
+        run_and_fail(&job.clone().once_for("monday"), &mut conn);
+        assert_eq!(schedule(job, DAY).max_attempts(1).given_up_keys(&mut conn).unwrap(), [""; 0]);
+    }
 }

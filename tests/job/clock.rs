@@ -44,17 +44,16 @@ fn after_the_clock_is_set_back_and_corrected_the_interval_counts_from_the_last_s
 #[test]
 fn a_clock_that_was_years_ahead_delays_the_job_by_no_more_than_an_interval() {
     let database = database_with_ledger();
-    let (mut conn, job) = (database.connect(), job("ahead").at_most_every(HOUR).once_for(1));
+    let (mut conn, job, key) = (database.connect(), job("ahead").at_most_every(HOUR), job("ahead").once_for(1));
     let years = HOUR * 24 * 365 * 5;
     let start = set_clock(&mut conn, years);
-    assert_eq!(run(&job, &mut conn).unwrap(), RAN);
-    let next_key = job.clone().once_for(2);
+    assert_eq!([&job, &key].map(|job| run(job, &mut conn).unwrap()), [RAN; 2]);
     let seen = set_clock(&mut conn, Duration::ZERO);
-    assert_eq!(run(&next_key, &mut conn).unwrap(), not_before(seen + HOUR));
+    assert_eq!(run(&job, &mut conn).unwrap(), not_before(seen + HOUR));
     assert_eq!(database.status(&job).started, start, "the ledger still says when it ran");
     set_clock(&mut conn, HOUR);
-    assert_eq!(run(&job, &mut conn).unwrap(), NEVER_AGAIN, "whatever the clock says");
-    assert_eq!(run(&next_key, &mut conn).unwrap(), RAN);
+    assert_eq!(run(&key, &mut conn).unwrap(), NEVER_AGAIN, "whatever the clock says");
+    assert_eq!(run(&job, &mut conn).unwrap(), RAN);
 }
 
 #[test]

@@ -41,12 +41,12 @@ fn a_run_takes_13_round_trips_and_a_call_that_is_not_due_3() {
     }
     let mut cost_of_run =
         |job: &SingletonJob| count_round_trips(&mut conn, |conn| assert_eq!(run(job, conn).unwrap(), RAN));
-    let (hourly, keyed, both) = (job("cost"), job("cost"), job("cost"));
-    let first = [often(hourly.clone()), keyed.clone().once_for(1), often(both.clone()).once_for(1)];
-    assert_eq!(first.each_ref().map(&mut cost_of_run), [13; 3]);
-    let next = [often(hourly.clone()), keyed.clone().once_for(2), often(both.clone()).once_for(2)];
-    assert_eq!(next.each_ref().map(&mut cost_of_run), [13; 3]);
-    for done in [hourly.at_most_every(HOUR), keyed.once_for(1), both.at_most_every(HOUR).once_for(3)] {
+    let (hourly, keyed) = (job("cost"), job("cost"));
+    let first = [often(hourly.clone()), keyed.clone().once_for(1)];
+    assert_eq!(first.each_ref().map(&mut cost_of_run), [13; 2]);
+    let next = [often(hourly.clone()), keyed.clone().once_for(2)];
+    assert_eq!(next.each_ref().map(&mut cost_of_run), [13; 2]);
+    for done in [hourly.at_most_every(HOUR), keyed.once_for(1)] {
         let not_due = count_round_trips(&mut conn, |conn| {
             assert_matches!(run(&done, conn).unwrap(), JobOutcome::NotDue { .. });
         });

@@ -54,23 +54,13 @@ fn each_key_runs_only_once() {
 }
 
 #[test]
-fn a_job_with_an_interval_and_a_key_runs_only_if_both_are_due() {
-    let database = database_with_ledger();
-    let (mut conn, job) = (database.connect(), job("both").at_most_every(HOUR));
-    let start = set_clock(&mut conn, Duration::ZERO);
-    assert_eq!(run(&job.clone().once_for(1), &mut conn).unwrap(), RAN);
-    assert_eq!(run(&job.clone().once_for(2), &mut conn).unwrap(), not_before(start + HOUR));
-    set_clock(&mut conn, HOUR);
-    assert_eq!(run(&job.clone().once_for(1), &mut conn).unwrap(), NEVER_AGAIN);
-    assert_eq!(run(&job.clone().once_for(2), &mut conn).unwrap(), RAN);
-}
-
-#[test]
 fn a_failed_run_is_due_again_at_once() {
     let database = database_with_ledger();
-    let (mut conn, job) = (database.connect(), job("fails").at_most_every(HOUR).once_for(1));
-    run_and_fail(&job, &mut conn);
-    assert_eq!(run(&job, &mut conn).unwrap(), RAN);
+    let mut conn = database.connect();
+    for job in [job("fails").at_most_every(HOUR), job("fails").once_for(1)] {
+        run_and_fail(&job, &mut conn);
+        assert_eq!(run(&job, &mut conn).unwrap(), RAN);
+    }
 }
 
 #[test]
@@ -88,23 +78,25 @@ fn with_no_retry_after_failure_a_failed_run_uses_up_its_interval_or_key() {
 #[test]
 fn an_abandoned_run_is_due_again_at_once() {
     let database = database_with_ledger();
-    let job = job("abandoned").at_most_every(HOUR).once_for(1);
-    abandon(&job, &database);
-    assert_eq!(run(&job, &mut database.connect()).unwrap(), RAN);
-    assert_eq!(database.status(&job).runs, 2);
+    for job in [job("abandoned").at_most_every(HOUR), job("abandoned").once_for(1)] {
+        abandon(&job, &database);
+        assert_eq!(run(&job, &mut database.connect()).unwrap(), RAN);
+        assert_eq!(database.status(&job).runs, 2);
+    }
 }
 
 #[test]
 fn an_abandoned_run_is_due_again_after_the_configured_time() {
     let database = database_with_ledger();
-    let job = job("waits").at_most_every(HOUR * 24).once_for(1).retry_abandoned_after(HOUR);
-    abandon(&job, &database);
-    let mut conn = database.connect();
-    let next = database.status(&job).started + HOUR;
-    assert_eq!(run(&job, &mut conn).unwrap(), not_before(next));
-    // `set_clock` moves the clock to 2030, long after the retry delay has passed.
-    set_clock(&mut conn, HOUR);
-    assert_eq!(run(&job, &mut conn).unwrap(), RAN);
+    for job in [job("waits").at_most_every(DAY), job("waits").once_for(1)] {
+        let (mut conn, job) = (database.connect(), job.retry_abandoned_after(HOUR));
+        abandon(&job, &database);
+        let next = database.status(&job).started + HOUR;
+        assert_eq!(run(&job, &mut conn).unwrap(), not_before(next));
+        // `set_clock` moves the clock to 2030, long after the retry delay has passed.
+        set_clock(&mut conn, HOUR);
+        assert_eq!(run(&job, &mut conn).unwrap(), RAN);
+    }
 }
 
 #[test]
@@ -122,7 +114,7 @@ fn a_job_that_runs_elsewhere_is_busy_and_reports_the_holder() {
 #[test]
 fn jobs_with_different_names_run_concurrently_without_conflicts() {
     let database = database_with_ledger();
-    let jobs: Vec<_> = (0..8).map(|_| job("neighbours").at_most_every(MICROSECOND)).collect();
+    let jobs: Vec<_> = (0..8).map(|_| job("neighbours")).collect();
     std::thread::scope(|scope| {
         for job in &jobs {
             scope.spawn(|| {

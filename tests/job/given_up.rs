@@ -29,9 +29,6 @@ fn not_due_says_whether_the_work_has_succeeded_awaits_a_retry_or_is_given_up() {
         assert_runs(&job, &mut conn);
         assert_eq!(reason(&job, &mut conn), NotDueReason::Succeeded);
     }
-    let limited = job("why").at_most_every(DAY);
-    assert_runs(&limited.clone().once_for(1), &mut conn);
-    assert_eq!(reason(&limited.once_for(2), &mut conn), NotDueReason::AwaitingInterval);
 }
 
 #[test]

@@ -37,7 +37,7 @@ fn a_run_is_recorded_although_ledger_statements_are_interrupted_repeatedly() {
     let database = database_with_ledger();
     let (proxy, mut conn) = connect_through_proxy(&database);
     for (statement, times) in STATEMENTS.iter().flat_map(|statement| TIMES.map(|times| (statement, times))) {
-        let job = job("interrupted").at_most_every(HOUR).once_for(1);
+        let job = job("interrupted").once_for(1);
         proxy.interrupt(times, statement);
         assert_eq!(run(&job, &mut conn).unwrap(), RAN, "{statement} interrupted {times} times");
         assert_eq!(proxy.interrupted(), times, "{statement}");

@@ -28,6 +28,7 @@ mod names;
 mod nonblocking;
 mod not_due_without_lock;
 mod outdated_ledger;
+mod paced_keys;
 mod per_database;
 mod periods;
 mod processes;

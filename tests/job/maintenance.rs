@@ -16,8 +16,8 @@ fn a_job_that_may_repeat_runs_once_more_and_keeps_its_history() {
     let database = database_with_ledger();
     let mut conn = database.connect();
     let now = set_clock(&mut conn, HOUR);
-    let hourly = || job("due").at_most_every(HOUR);
-    for job in [job("due").once_per(DAY), job("due").once_for(1).lock_per_key(), hourly(), hourly().once_for(1)] {
+    let job = || job("due");
+    for job in [job().once_per(DAY), job().at_most_every(HOUR), job().once_for(1), job().once_for(1).lock_per_key()] {
         for unknown in [job.make_due(&mut conn).unwrap(), job.allow_repeat(&mut conn).unwrap()] {
             assert!(!unknown.changed && !unknown.has_run && unknown.to_string().contains("spelling"), "{unknown:?}");
         }

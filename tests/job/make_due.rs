@@ -17,7 +17,7 @@ const ERA: Duration = SingletonJob::MAX_INTERVAL;
 const WRITE: &str = "UPDATE named_lock_ledger";
 
 /// Returns a job of each kind that allows one attempt, together with the job as an operator names it.
-fn jobs() -> [(SingletonJob, SingletonJob); 5] {
+fn jobs() -> [(SingletonJob, SingletonJob); 4] {
     let of_kind = |key: Option<u32>, options: fn(SingletonJob) -> SingletonJob| {
         let named = key.into_iter().fold(job("repair"), SingletonJob::once_for);
         (options(named.clone()).max_attempts(1), named)
@@ -27,7 +27,6 @@ fn jobs() -> [(SingletonJob, SingletonJob); 5] {
         of_kind(None, |job| job.at_most_every(ERA)),
         of_kind(Some(7), |job| job),
         of_kind(Some(7), |job| job.lock_per_key().per_database()),
-        of_kind(Some(7), |job| job.at_most_every(ERA)),
     ]
 }
 
@@ -286,60 +285,54 @@ fn a_job_with_only_keys_is_refused_without_a_key() {
 }
 
 #[test]
-fn a_job_with_an_interval_is_refused_without_a_key_if_its_last_run_had_one() {
-    let (database, job) = (database_with_ledger(), job("limited").at_most_every(HOUR).max_attempts(1));
+fn a_job_with_only_keys_has_no_period_that_a_repair_could_name() {
+    let (database, job) = (database_with_ledger(), job("keys"));
     let conn = &mut database.connect();
+    let today = set_clock(conn, Duration::ZERO);
+    run_and_fail(&job.clone().once_for(7), conn);
+    assert_matches!(job.for_period(today).make_due(conn), Err(JobError::NoSchedule { .. }));
+}
+
+#[test]
+fn a_job_with_an_interval_is_refused_without_a_key_if_its_last_run_had_one() {
+    let (database, named) = (database_with_ledger(), job("limited").max_attempts(1));
+    let (conn, hourly) = (&mut database.connect(), named.clone().at_most_every(HOUR));
     set_clock(conn, HOUR);
-    run_and_fail(&job.clone().once_for("failed"), conn);
-    assert_matches!(job.make_due(conn), Err(JobError::NoKey { .. }));
+    run_and_fail(&named.clone().once_for("failed"), conn);
+    assert_matches!(hourly.make_due(conn), Err(JobError::NoKey { .. }));
     set_clock(conn, 2 * HOUR);
-    assert_runs(&job.clone().once_for("first"), conn);
-    assert_matches!(job.make_due(conn), Err(JobError::NoKey { .. }));
+    assert_runs(&named.once_for("first"), conn);
+    assert_matches!(hourly.make_due(conn), Err(JobError::NoKey { .. }));
 
     // `allow_repeat` still ends the interval early, which changes no key.
-    job.allow_repeat(conn).unwrap();
-    assert_runs(&job.clone().once_for("second"), conn);
-    assert_eq!(job.given_up_keys(conn).unwrap(), ["failed"]);
+    hourly.allow_repeat(conn).unwrap();
+    assert_runs(&hourly, conn);
+    assert_eq!(hourly.given_up_keys(conn).unwrap(), ["failed"]);
 }
 
 #[test]
 fn work_without_a_key_becomes_due_by_itself_after_a_keys_run_as_the_refusal_says() {
-    let (database, job) = (database_with_ledger(), job("mixed").at_most_every(HOUR).max_attempts(1));
-    let conn = &mut database.connect();
+    let (database, named) = (database_with_ledger(), job("mixed").max_attempts(1));
+    let (conn, hourly) = (&mut database.connect(), named.clone().at_most_every(HOUR));
     set_clock(conn, HOUR);
-    run_and_fail(&job, conn);
+    run_and_fail(&hourly, conn);
     set_clock(conn, 2 * HOUR);
-    run_and_fail(&job.clone().once_for("failed"), conn);
-    let message = job.make_due(conn).unwrap_err().to_string();
+    run_and_fail(&named.once_for("failed"), conn);
+    let message = hourly.make_due(conn).unwrap_err().to_string();
     assert!(message.contains("work without a key becomes due") && !message.contains("once_per"), "{message}");
     assert_short(&message);
     set_clock(conn, 3 * HOUR);
-    assert_runs(&job, conn);
+    assert_runs(&hourly, conn);
 }
 
 #[test]
-fn a_key_that_is_retried_waits_for_the_interval_after_another_keys_success() {
-    let (database, job) = (database_with_ledger(), job("limited").at_most_every(HOUR).max_attempts(1));
-    let (conn, failed) = (&mut database.connect(), job.clone().once_for("failed"));
-    set_clock(conn, HOUR);
-    run_and_fail(&failed, conn);
-    set_clock(conn, 2 * HOUR);
-    assert_runs(&job.once_for("other"), conn);
-    failed.make_due(conn).unwrap();
-    assert_eq!(run(&failed, conn).unwrap(), not_before(time(3 * HOUR)));
-    set_clock(conn, 3 * HOUR);
-    assert_runs(&failed, conn);
-}
-
-#[test]
-fn the_interval_of_a_failed_backfill_is_not_made_due_while_that_would_repeat_the_period() {
-    let (database, job) = (database_with_ledger(), job("backfill"));
-    let (conn, daily, limited) = (&mut database.connect(), job.clone().once_per(DAY), job.at_most_every(MINUTE));
+fn a_host_with_an_interval_does_not_repeat_a_period_whose_success_is_missing_from_the_jobs_row() {
+    let (database, job) = (database_with_ledger(), job("switching"));
+    let (conn, daily) = (&mut database.connect(), job.clone().once_per(DAY));
     set_clock(conn, HOUR);
     assert_runs(&daily, conn);
-    set_clock(conn, 2 * HOUR);
-    run_and_fail(&limited.clone().once_for("monday"), conn);
-    assert_matches!(limited.make_due(conn), Err(JobError::AlreadySucceeded { period: Some(_), .. }));
+    conn.batch_execute("UPDATE named_lock_ledger SET ended_at = NULL WHERE job_key = ''").unwrap();
+    assert_matches!(job.at_most_every(DAY).make_due(conn), Err(JobError::AlreadySucceeded { period: Some(_), .. }));
     assert_is_done(&daily, conn);
 }
 

@@ -40,7 +40,6 @@ fn a_key_is_done_whatever_its_attempts_and_backoff_and_its_alarm_ends() {
         job("given_up").max_attempts(1),
         job("no_retry").no_retry_after_failure(),
         job("backoff").retry_backoff(DAY, DAY).lock_per_key().per_database(),
-        job("interval").at_most_every(DAY).max_attempts(1),
     ] {
         let key = job.clone().once_for("a");
         run_and_fail(&key, conn);

@@ -157,11 +157,19 @@ fn the_pages_together_have_the_entries_of_the_whole_ledger() {
     }
     // These keys are sorted before the period row, which is therefore not on the page of the job row.
     database.add_succeeded_keys("!");
-    // This run overwrites the job row, so only the period row shows the job's last period.
+    // As in the fixture `0.7.0-paced-keys`, a key's failed run has overwritten the job row, so only the period row shows
+    // the job's last period.
     set_clock(&mut conn, DAY);
-    run_and_fail(&jobs[0].clone().once_for("key").at_most_every(HOUR), &mut conn);
+    run_and_fail(&jobs[0].clone().once_for("key"), &mut conn);
+    conn.batch_execute(
+        "UPDATE named_lock_ledger AS whole JOIN named_lock_ledger AS of_key USING (job)
+         SET whole.runs = 2, whole.tracked_run = 2, whole.waived_run = of_key.waived_run + 1,
+             whole.started_at = of_key.started_at, whole.error = of_key.error
+         WHERE whole.job_key = '' AND of_key.job_key = 'key'",
+    )
+    .unwrap();
     let whole = read_ledger(&mut conn).unwrap();
-    assert_eq!(whole.len(), 5003);
+    assert_eq!((whole.len(), whole[0].status.runs), (5003, 1));
     let mut read_pages = |mut cursor: LedgerCursor| {
         let mut entries = Vec::new();
         while !cursor.is_finished() {

@@ -76,7 +76,7 @@ async fn a_job_that_a_task_has_run_is_not_due_for_blocking_or_async_callers() {
     let JobOutcome::NotDue { next: Some(next), .. } = blocking else { panic!("{blocking:?}") };
     assert_eq!(run(&job, &mut conn).await.unwrap(), blocking);
     assert_matches!(last_run(&database, &job).state, JobState::Succeeded { .. });
-    assert_eq!(run(&job.clone().once_for("a"), &mut conn).await.unwrap(), not_before(next));
+    assert_eq!(next, last_run(&database, &job).started + HOUR);
     assert_free(job.name().as_str());
 }
 
@@ -228,7 +228,7 @@ async fn a_run_is_recorded_although_ledger_statements_are_interrupted_repeatedly
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_job_for_a_key_runs_once_in_sessions_without_autocommit() {
-    let (database, job) = (database_with_ledger(), hourly("uncommitted").once_for(7));
+    let (database, job) = (database_with_ledger(), SingletonJob::new(unique_name("uncommitted")).unwrap().once_for(7));
     for expected in [Expected::Ran, NEVER_AGAIN, NEVER_AGAIN] {
         let mut conn = connect_to(&database.tcp_url()).await;
         conn.batch_execute("SET autocommit = 0").await.unwrap();
@@ -374,7 +374,7 @@ async fn a_run_takes_fifteen_round_trips_and_one_that_is_not_due_four() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn async_read_ledger_returns_the_same_as_the_blocking_one() {
-    let (database, job) = (database_with_ledger(), hourly("whole").once_for("today"));
+    let (database, job) = (database_with_ledger(), SingletonJob::new(unique_name("whole")).unwrap().once_for("today"));
     let mut conn = connect_to(&database.tcp_url()).await;
     assert_eq!(run(&job, &mut conn).await.unwrap(), RAN);
     let entries = read_ledger(&mut conn).await.unwrap();

@@ -44,7 +44,9 @@ fn a_shorter_period_a_new_offset_and_a_backfill_are_not_errors() {
     set_clock(&mut conn, 3 * HOUR);
     assert_runs(&job.clone().once_per(DAY), &mut conn);
     let job = || job.clone();
-    for changed in [job().once_per(HOUR), job().once_per(DAY).offset(HOUR), job().once_for(1).at_most_every(7 * DAY)] {
+    for changed in [job().once_per(HOUR), job().once_per(DAY).offset(HOUR)] {
         assert_matches!(run(&changed, &mut conn), Ok(JobOutcome::NotDue { .. }), "{changed:?}");
     }
+    assert_runs(&job().once_for(1), &mut conn);
+    assert_eq!(run(&job().once_for(1), &mut conn).unwrap(), NEVER_AGAIN);
 }

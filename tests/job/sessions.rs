@@ -45,7 +45,8 @@ fn session_settings_do_not_change_how_a_job_runs_or_is_recorded() {
     for (number, setting) in settings().enumerate() {
         let (mut configured, mut usual) = (database.connect(), database.connect());
         configured.batch_execute(setting).unwrap();
-        let job = SingletonJob::new(format!("{name}{number}é店")).unwrap().at_most_every(HOUR).once_for("clé店");
+        let named = SingletonJob::new(format!("{name}{number}é店")).unwrap();
+        let (job, hourly) = (named.clone().once_for("clé店"), named.at_most_every(HOUR));
         let outcome: Result<JobOutcome<()>, Box<dyn std::error::Error>> = job.run(&mut configured, |configured| {
             for conn in [configured, &mut usual] {
                 let state = job.status(conn)?.map(|last| last.state);
@@ -62,8 +63,7 @@ fn session_settings_do_not_change_how_a_job_runs_or_is_recorded() {
         assert_eq!(run(&job, &mut configured).unwrap(), RAN, "{setting}: again, for it has failed");
         for conn in [&mut configured, &mut usual] {
             assert_eq!(run(&job, conn).unwrap(), NEVER_AGAIN, "{setting}");
-            let other_key = run(&job.clone().once_for("b"), conn).unwrap();
-            assert_matches!(other_key, JobOutcome::NotDue { next: Some(_), .. }, "{setting}");
+            assert_matches!(run(&hourly, conn).unwrap(), JobOutcome::NotDue { next: Some(_), .. }, "{setting}");
         }
     }
 }
@@ -109,7 +109,7 @@ fn jobs_in_test_transactions_do_not_wait_for_each_other() {
     }
     for _ in 0..2 {
         for conn in &mut conns {
-            assert_eq!(run(&job("in_test").at_most_every(HOUR).once_for(1), conn).unwrap(), RAN);
+            assert_eq!(run(&job("in_test").once_for(1), conn).unwrap(), RAN);
         }
     }
 }

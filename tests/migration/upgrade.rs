@@ -54,13 +54,14 @@ fn an_upgrade_keeps_every_row_of_each_release() {
 }
 
 /// The fixtures in `tests/formats/written`, each with the format of its tables.
-const WRITTEN: [(&str, &str); 6] = [
+const WRITTEN: [(&str, &str); 7] = [
     ("491ff8d", "491ff8d"),
     ("915f84b", "915f84b"),
     ("54a3d8e", "54a3d8e"),
     ("82f2043", "82727cb"),
     ("mixed", "82727cb"),
     ("0.7.0", "3dce7fb"),
+    ("0.7.0-paced-keys", "3dce7fb"),
 ];
 
 const HOUR: Duration = Duration::from_hours(1);

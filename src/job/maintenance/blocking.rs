@@ -25,8 +25,7 @@ impl SingletonJob {
     /// retry a particular period, name it with [`for_period`](Self::for_period). The period runs only if the job is
     /// called [before that period ends](MadeDue::call_before).
     ///
-    /// If the job has a key, only that key becomes due. Its next run waits for [`at_most_every`](Self::at_most_every)
-    /// only if the job's last run has succeeded. The key raises an [alarm](Self::alarms) until it succeeds.
+    /// If the job has a key, only that key becomes due. The key raises an [alarm](Self::alarms) until it succeeds.
     ///
     /// ```no_run
     /// # use diesel::MysqlConnection;
@@ -69,9 +68,8 @@ impl SingletonJob {
     /// may have retried the work in the meantime.
     ///
     /// The status shows [`repeat_pending`](crate::job::JobStatus::repeat_pending) until the next run starts. To cancel
-    /// the repeat, call [`mark_done`](Self::mark_done). The repeat of a key's success does not wait for
-    /// [`at_most_every`](Self::at_most_every). With `at_most_every` and no key, the call ends the interval early, and
-    /// makes none of the job's keys due.
+    /// the repeat, call [`mark_done`](Self::mark_done). With [`at_most_every`](Self::at_most_every), the call ends the
+    /// interval early, and makes none of the job's keys due.
     ///
     /// A run in progress continues, and the job is due when that run has ended. But the method is refused during a
     /// `run_transaction` for the key or interval, because that transaction has locked the ledger's row.
@@ -87,7 +85,8 @@ impl SingletonJob {
     ///
     /// # Errors
     ///
-    /// Returns the errors of [`make_due`](Self::make_due), except for [`JobError::AlreadySucceeded`].
+    /// Returns the errors of [`make_due`](Self::make_due), except for [`JobError::AlreadySucceeded`]. With
+    /// `at_most_every`, it returns [`JobError::NoKey`] only if the job also has periods.
     pub fn allow_repeat<C: AnyConnection>(&self, conn: &mut C) -> Result<MadeDue, JobError> {
         ready(self.waive_last_run::<Blocking, C>(conn, Purpose::Repeat))
     }

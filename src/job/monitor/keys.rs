@@ -28,8 +28,9 @@ impl SingletonJob {
         is_wanted: fn(&JobStatus) -> bool,
     ) -> Result<Vec<LedgerEntry>, JobError> {
         self.check_values()?;
-        // If this job has periods, its retry options apply to the periods, so don't judge its keys by them.
-        let policy = if self.policy.period.is_some() { Policy::default() } else { self.policy.clone() };
+        // The retry options of a job with periods or an interval apply to that schedule, so don't judge its keys by them.
+        let has_schedule = self.policy.period.or(self.policy.interval).is_some();
+        let policy = if has_schedule { Policy::default() } else { self.policy.clone() };
         let job_for = |key| Self { key, policy: policy.clone(), ..self.clone() };
         let query = listing::unsuccessful_keys(self.name().as_str());
         let rows = ledger::read::<D, C>(conn, &query).await;

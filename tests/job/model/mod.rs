@@ -102,7 +102,7 @@ impl Sequence {
         let has_key = match self.model.kind {
             Kind::Periods => self.random.u8(..3) == 0,
             Kind::Interval => false,
-            Kind::Keys | Kind::KeysWithInterval => true,
+            Kind::Keys => true,
         };
         self.random.choice(KEYS).filter(|_| has_key)
     }
@@ -133,7 +133,7 @@ impl Sequence {
     /// Calls the job, and sometimes tries each repair during its run.
     fn call(&mut self) {
         let (key, work, repairs) = (self.key(), self.work(), self.random.u8(..6) == 0);
-        let has_key_lock = key.is_some() && self.model.kind != Kind::KeysWithInterval && self.random.bool();
+        let has_key_lock = key.is_some() && self.random.bool();
         let job = if has_key_lock { self.site.job(key).lock_per_key() } else { self.site.job(key) };
         let (now, expected) = (self.model.now, self.model.call(key));
         let period = self.model.period(key, now).filter(|_| self.random.bool());
@@ -225,9 +225,4 @@ fn a_job_with_keys_behaves_as_documented() {
 #[test]
 fn a_job_with_an_interval_behaves_as_documented() {
     compare(Kind::Interval, 2);
-}
-
-#[test]
-fn a_job_with_keys_and_an_interval_behaves_as_documented() {
-    compare(Kind::KeysWithInterval, 2);
 }

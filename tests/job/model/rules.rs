@@ -18,7 +18,6 @@ pub enum Kind {
     Periods,
     Keys,
     Interval,
-    KeysWithInterval,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -174,18 +173,13 @@ impl Model {
     pub fn call(&self, key: Option<&str>) -> Call {
         let (own, period) = (self.history(key), self.period(key, self.now));
         let Some(last) = own.binding_run().filter(|run| self.period(key, run.started) == period) else {
-            // Only a repeat may follow another key's success within the interval.
-            let may_be_early = own.is_made_due && (own.has_succeeded() || !self.job.has_succeeded());
-            return match self.end_of_interval().filter(|&end| end > self.now && !may_be_early) {
-                Some(end) => Call::NotDue { has_succeeded: false, next: Some(end) },
-                None => Call::Runs { attempt: 1, period },
-            };
+            return Call::Runs { attempt: 1, period };
         };
         let retry = own.retry(self.retries);
         let next = match (key, period) {
-            (Some(_), _) => retry.map(|retry| retry.max(self.end_of_interval().unwrap_or_default())),
+            (Some(_), _) => retry,
             (None, Some(start)) => Some(retry.unwrap_or(Duration::MAX).min(start + LENGTH)),
-            (None, None) => self.end_of_interval(),
+            (None, None) => Some(retry.unwrap_or(last.started + LENGTH)),
         };
         if next.is_some_and(|next| next <= self.now) {
             Call::Runs { attempt: own.next_attempt(self.retries), period }
@@ -196,18 +190,11 @@ impl Model {
         }
     }
 
-    /// Returns when the job's interval allows another run, if it has an interval and has run.
-    fn end_of_interval(&self) -> Option<Duration> {
-        let last = self.job.binding_run().filter(|_| matches!(self.kind, Kind::Interval | Kind::KeysWithInterval))?;
-        Some(self.job.retry(self.retries).unwrap_or(last.started + LENGTH))
-    }
-
     pub fn record(&mut self, key: Option<&'static str>, run: Run, attempt: u64) {
         let Some(key) = key else { return self.job.record(run, attempt) };
         let own = self.keys.entry(key).or_default();
         if self.kind != Kind::Periods {
             // Only the key is given up if it has committed a part of its work.
-            let attempt = if own.is_made_due { 1 } else { self.job.next_attempt(self.retries) };
             self.job.record(Run { is_partly_committed: false, ..run }, attempt);
             self.last_key = Some(key);
         }

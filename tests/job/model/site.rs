@@ -60,7 +60,7 @@ impl Site {
         let mut job = match self.kind {
             Kind::Periods if key.is_none() => self.by_name.clone().once_per(LENGTH).offset(OFFSET),
             Kind::Periods | Kind::Keys => self.by_name.clone(),
-            Kind::Interval | Kind::KeysWithInterval => self.by_name.clone().at_most_every(LENGTH),
+            Kind::Interval => self.by_name.clone().at_most_every(LENGTH),
         };
         job = key.into_iter().fold(job, SingletonJob::once_for).fail_if_given_up();
         job = max_attempts.into_iter().fold(job, |job, max| job.max_attempts(max as u32));

@@ -16,12 +16,11 @@ fn impatient(database: &Database) -> DbConnection {
     conn
 }
 
-fn job_of_each_kind() -> [SingletonJob; 5] {
+fn job_of_each_kind() -> [SingletonJob; 4] {
     [
         job("period").once_per(SingletonJob::MAX_INTERVAL),
         job("interval").at_most_every(DAY),
         job("key").once_for(5),
-        job("key_and_interval").once_for(5).at_most_every(DAY),
         job("own_lock").once_for(5).lock_per_key(),
     ]
 }
