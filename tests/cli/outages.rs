@@ -1,7 +1,7 @@
 //! Tests `named-lock run` with a server that stalls, is read-only, or is being backed up.
 
 use std::{
-    thread::sleep,
+    thread::{self, sleep},
     time::{Duration, Instant},
 };
 
@@ -12,13 +12,13 @@ use testkit::{
     backend::DbConnection,
     clusters::{WITHOUT_INNODB, start},
     common::*,
-    database::Database,
+    database::{Database, database},
     interrupting::InterruptingProxy,
     manual::*,
-    program::Program,
+    program::{Finished, Program},
 };
 
-use crate::{fixture::*, login::url_of, run_as_job::Job, site::Site};
+use crate::{fixture::*, login::url_of, run_as_job::Job, site::*};
 
 /// Simulates a backup by locking the crate's tables until the returned connection is dropped.
 fn start_backup(database: &Database, mode: &str) -> DbConnection {
@@ -301,6 +301,87 @@ mod slow {
         sleep(Duration::from_secs(55));
         drop(holder);
         assert_eq!(run.status(), 0, "{}", run.stderr);
+    }
+
+    const NO_RESPONSE: &str = "the server does not respond";
+
+    /// A breakpoint that no request reaches.
+    const NO_REQUEST: &str = "no such request";
+
+    /// Calls `named-lock` with `arguments`, and holds back the request that contains `text`, after `skip` such
+    /// requests, until the program has given up on it.
+    fn finish_after_slow_response(database: &Database, arguments: &str, text: &'static str, skip: u32) -> Finished {
+        let proxy = Proxy::to(server());
+        proxy.partition_at(text, skip);
+        let url = proxy.url().replace("/test", &format!("/{}", database.name));
+        let mut program = Program::start(&mut tool_at(&url, &arguments.split(' ').collect::<Vec<_>>()));
+        proxy.until_withheld();
+        proxy.partition_at(NO_REQUEST, 0);
+        program.stderr.wait_for("the server");
+        proxy.resume();
+        program.finish()
+    }
+
+    #[test]
+    fn a_slow_response_ends_no_wait_once_the_server_has_answered_the_first_queries() {
+        let cases = [
+            ("-x", "GET_LOCK", 0),
+            ("--shared", "GET_LOCK", 0),
+            ("--permits 2", "GET_LOCK", 0),
+            ("--fenced", "GET_LOCK", 0),
+            ("--once-for v1", "GET_LOCK", 0),
+            // The job ignores the failure of this query, which precedes its first read of the ledger.
+            ("--once-for v1", "read_only", 1),
+            // This is the last check of the lock before the command starts.
+            ("--shared --idle-limit 15", "CONNECTION_ID(), IS_USED_LOCK", 0),
+        ];
+        thread::scope(|scope| {
+            for (options, text, skip) in cases {
+                scope.spawn(move || {
+                    let job = Job::new();
+                    let arguments = format!("run {} --verbose {options} echo ran", job.0.name);
+                    let ended = finish_after_slow_response(&job.0, &arguments, text, skip);
+                    assert_eq!((ended.status, &*ended.stdout), (0, "ran\n"), "{options}, {text}: {ended:?}");
+                    assert!(ended.stderr.contains(NO_RESPONSE), "{options}, {text}: {ended:?}");
+                });
+            }
+        });
+    }
+
+    #[test]
+    fn a_slow_response_is_reported_as_such_if_it_ends_a_call() {
+        // The last run has no response to its first queries. If it waited, the runs that cron starts would pile up.
+        let cases = [
+            ("init --apply", "SET SESSION wait_timeout"),
+            ("run -n slow true", "GET_LOCK"),
+            ("run slow true", "read_only"),
+        ];
+        thread::scope(|scope| {
+            for (arguments, text) in cases {
+                scope.spawn(move || {
+                    assert_failure(&finish_after_slow_response(&database(), arguments, text, 0), 69, NO_RESPONSE);
+                });
+            }
+        });
+    }
+
+    #[test]
+    fn two_slow_polls_in_a_row_end_no_wait() {
+        let mut site = Site::allowing(151, 0);
+        site.hold_seats(ALL_SEATS);
+        site.hold("x");
+        let proxy = Proxy::to(&site.server);
+        site.url = proxy.url().to_owned();
+        let run = site.start("x --verbose true");
+        run.stderr.wait_for(NOTICE);
+        proxy.partition_at("GET_LOCK", 0);
+        let failed_polls = || run.stderr.to_string().matches("named-lock: the ").count();
+        wait_at_most(LONG_PATIENCE, "two polls to fail", || failed_polls() >= 2);
+        proxy.partition_at(NO_REQUEST, 0);
+        proxy.resume();
+        site.release("x");
+        assert!(run.stderr.to_string().matches(NO_RESPONSE).count() >= 2, "{}", run.stderr);
+        assert_all_succeed([run]);
     }
 
     #[test]

@@ -3,6 +3,7 @@
 
 use std::{fmt::Display, time::Duration};
 
+use diesel::result::Error::QueryBuilderError;
 use diesel_named_lock::{LockName, NamedLockError, job::JobError};
 
 use crate::{
@@ -97,6 +98,8 @@ impl Failure {
 impl From<NamedLockError> for Failure {
     fn from(error: NamedLockError) -> Self {
         let status = match &error {
+            // Diesel has no variant for a late response, so the library wraps its own error in this one.
+            NamedLockError::Broken { source: QueryBuilderError(_), .. } => return Self::no_response(),
             NamedLockError::Broken { name, .. } => return Self::disconnected(name),
             NamedLockError::Timeout { .. } => exit_status::NOT_ACQUIRED,
             NamedLockError::Lost { .. } => exit_status::LOST,

@@ -5,9 +5,11 @@
 //!
 //! This module prepares the session, and leads through those steps. The module `seating` takes the seat, `work`
 //! acquires the locks and runs the command, and `conclusion` turns the result into an exit status or a reason to retry.
+//! The module `unanswered` distinguishes a late response from a broken connection.
 
 mod conclusion;
 mod seating;
+mod unanswered;
 mod work;
 
 use std::{
@@ -23,6 +25,7 @@ use diesel_named_lock::{
 };
 use tokio::{sync::watch, task::JoinSet, time::Instant};
 
+use self::unanswered::UnansweredQueries;
 use super::{
     heartbeat::CommandOutcome,
     options::RunOptions,
@@ -54,6 +57,8 @@ const SHORTEST_TABLE_WAIT: Duration = Duration::from_secs(2);
 /// The state of the wait for the lock, which may span several attempts.
 pub struct Wait {
     pub start: Instant,
+    /// Whether the server has answered the first queries of any attempt.
+    pub was_answered: bool,
     /// Whether the previous attempt lost its connection after a long wait (see the module `retries`).
     pub was_disconnected: bool,
     /// Whether an earlier attempt has reported that the run has no seat.
@@ -96,15 +101,15 @@ pub async fn attempt(
         Ok(prepared) => prepared,
         Err(failure) => return attempt.conclude(conn, Err(failure.into())).await,
     };
+    attempt.wait.was_answered = true;
+    let unanswered = UnansweredQueries::watch(&mut conn);
     let limit_before = attempt.time_left().saturating_add(RESPONSE_LIMIT + job.map_or(Duration::ZERO, |_| JOB_DELAY));
     let watchdog = Watchdog { options, address, lock: &lock, session, limit_before };
     let work = attempt.try_then_wait(conn, &lock, job);
-    let started = Instant::now();
     let stuck = tokio::select! {
         biased;
         result = work => match result {
-            // The library's own time limit expires just after ours, so a busy process finds that both have expired.
-            Err(NotRun::Disconnected(_)) if started.elapsed() >= limit_before => Phase::Waiting,
+            Err(NotRun::Disconnected(_)) if unanswered.any() => Phase::Waiting,
             result => return result,
         },
         stuck = watchdog.expired(phases) => stuck,

@@ -1,7 +1,8 @@
 //! Decides whether a run makes another attempt, and how long it pauses before that attempt.
 //!
 //! A run *polls* if it may wait for its lock, but can't keep a connection: it has got no seat (see the module `seats`),
-//! or the server is full. Each poll is an ordinary attempt, so it acquires the lock or a seat if one is free.
+//! the server is full, or the server has stalled. Each poll is an ordinary attempt, so it acquires the lock or a seat if
+//! one is free.
 
 use std::{mem, time::Duration};
 
@@ -50,6 +51,8 @@ pub struct Retries<'a> {
     is_polling: bool,
     /// Whether the last try has found the server down or read-only, or has lost its connection.
     was_down: bool,
+    /// Whether a response has been late although the server had answered the run's first queries.
+    has_stalled: bool,
     /// When a try first found the server full, if all tries since then have found it full or unreachable.
     full_since: Option<Instant>,
     /// Why the last poll that reached the lock did not acquire it.
@@ -65,6 +68,7 @@ impl<'a> Retries<'a> {
             options,
             wait: Wait {
                 start: Instant::now(),
+                was_answered: false,
                 was_disconnected: false,
                 has_named_holder: false,
                 last_holder: None,
@@ -74,6 +78,7 @@ impl<'a> Retries<'a> {
             backoff: FIRST_BACKOFF,
             is_polling: false,
             was_down: false,
+            has_stalled: false,
             full_since: None,
             busy: None,
             has_reported_denial: false,
@@ -115,6 +120,7 @@ impl<'a> Retries<'a> {
             }
             NotRun::Disconnected(failure) => {
                 let is_silent = failure.kind == FailureKind::NoResponse;
+                self.has_stalled |= is_silent && self.wait.was_answered;
                 self.after_outage(failure, is_silent, lasted)
             }
             not_run => Err(not_run),
@@ -168,6 +174,8 @@ impl<'a> Retries<'a> {
 
     fn after_outage(&mut self, failure: Failure, is_silent: bool, lasted: Duration) -> Result<Duration, NotRun> {
         self.wait.was_disconnected = lasted > LONG_WAIT;
+        // A run that would otherwise give up on a stalled server polls instead.
+        self.is_polling |= is_silent && self.has_stalled && !self.wait.was_disconnected && self.time_left().is_none();
         // Without `--timeout`, give up unless the run has already waited. If we retried after every failure, the runs
         // that cron starts would pile up unnoticed while the server is down. Like a run that waits on the server, a run
         // that polls outlasts a frozen server, and any other failure that occurs only once.

@@ -23,8 +23,10 @@ enum Outcome {
     Full,
     /// The login gets no response.
     Silent,
-    /// The login succeeds, but a query gets no response.
+    /// The login succeeds, but the first query gets no response.
     Stalled,
+    /// The server answers the first queries, but not the request for the lock.
+    SlowLock,
     NoSeat,
     Denied,
     /// The run waits on the server for a minute, and its connection then breaks.
@@ -34,13 +36,18 @@ enum Outcome {
 impl Outcome {
     fn duration(self) -> Duration {
         match self {
-            Silent | Stalled => 10 * SECOND,
+            Silent | Stalled | SlowLock => 10 * SECOND,
             Cut => 60 * SECOND,
             _ => Duration::ZERO,
         }
     }
 
+    fn answers_first_queries(self) -> bool {
+        matches!(self, SlowLock | NoSeat | Cut)
+    }
+
     fn pass_to(self, retries: &mut Retries<'_>) -> Result<Duration, NotRun> {
+        retries.wait.was_answered |= self.answers_first_queries();
         let mut login = |cause| retries.after_failed_login(ConnectError { text: format!("{self:?}"), cause });
         let name = "x".parse().unwrap();
         let not_run = match self {
@@ -49,7 +56,7 @@ impl Outcome {
             Silent => return login(Cause::Silent),
             Denied => return login(Cause::Denied),
             ReadOnly => NotRun::Disconnected(Failure::read_only("db", &name)),
-            Stalled => NotRun::Disconnected(Failure::no_response()),
+            Stalled | SlowLock => NotRun::Disconnected(Failure::no_response()),
             Cut => NotRun::Disconnected(Failure::disconnected(&name)),
             NoSeat => NotRun::NoSeat(Failure::new(NOT_ACQUIRED, "busy")),
         };
@@ -120,7 +127,9 @@ fn expected_status(settings: Settings, earlier: &[Try], last: Try) -> Option<u8>
     let without_connection = earlier.iter().rev().take_while(|it| matches!(it.outcome, Full | Down));
     let full_for =
         without_connection.filter(|it| it.outcome == Full).last().map_or(Duration::ZERO, |it| last.at - it.at);
-    let polls = has_had(NoSeat) || has_had(Full);
+    let since_first_answer = earlier.iter().chain([&last]).skip_while(|it| !it.outcome.answers_first_queries());
+    let has_stalled = since_first_answer.map(|it| it.outcome).any(|outcome| matches!(outcome, Stalled | SlowLock));
+    let polls = has_had(NoSeat) || has_had(Full) || has_stalled;
     let was_down = earlier.last().is_some_and(|it| matches!(it.outcome, Down | ReadOnly | Cut));
     let tries_again = match (last.outcome, settings.timeout.map(|timeout| last.at < timeout)) {
         // If the time is up, the last try follows at once.
@@ -130,7 +139,7 @@ fn expected_status(settings: Settings, earlier: &[Try], last: Try) -> Option<u8>
         (Denied, _) => settings.has_password_file && has_had(NoSeat),
         (_, Some(true)) | (Cut, None) => true,
         (Full, None) => full_for < settings.full_limit(),
-        (Silent | Stalled, None) => polls,
+        (Silent | Stalled | SlowLock, None) => polls,
         (Down | ReadOnly, None) => polls && !was_down,
     };
     (!tries_again).then_some(UNAVAILABLE)
@@ -147,7 +156,7 @@ fn any_settings() -> impl Strategy<Value = Settings> {
 
 /// Generates outcomes that often repeat, because some rules apply only to a state that lasts.
 fn any_outcomes() -> impl Strategy<Value = Vec<Outcome>> {
-    let outcome = select(&[NoSeat, NoSeat, Full, Full, Down, ReadOnly, Silent, Stalled, Denied, Cut]);
+    let outcome = select(&[NoSeat, NoSeat, Full, Full, Down, ReadOnly, Silent, Stalled, SlowLock, Denied, Cut]);
     let series =
         (outcome, prop_oneof![Just(1), 2..16_usize, Just(40)]).prop_map(|(outcome, count)| vec![outcome; count]);
     vec(series, 1..12).prop_map(|series| series.concat())
