@@ -28,11 +28,9 @@
 //! # A migration that fails
 //!
 //! MySQL commits each `CREATE`, `ALTER` and `DROP` by itself (MySQL manual, "Statements That Cause an Implicit
-//! Commit"), so a migration that fails or is killed may have partly taken effect. Every function of this module
-//! therefore marks a migration before it runs or reverts it. While the mark of an unfinished attempt exists, calls
-//! return [`MigrationError::Unfinished`] instead of repeating that migration. An attempt that has changed nothing needs
-//! no repair, and neither does a file that declares that it is safe to repeat. [The
-//! guide](crate::docs::migrations#when-a-migration-fails) gives the details.
+//! Commit"), so a migration that fails or is killed may have partly taken effect. Later calls of this module then
+//! return [`MigrationError::Unfinished`] instead of repeating it. [The
+//! guide](crate::docs::migrations#when-a-migration-fails) gives the exceptions and the repair.
 //!
 //! # Using your own lock or harness
 //!
@@ -95,8 +93,8 @@
 //! # use diesel_named_lock::migration::{MigrationError, MigrationExt};
 //! # const MIGRATIONS: EmbeddedMigrations = embed_migrations!();
 //! # fn run(conn: &mut MysqlConnection) -> Result<(), MigrationError> {
-//! conn.run_pending_migrations_locked(diesel_named_lock::migration::MIGRATIONS, Duration::from_mins(10))?;
 //! conn.run_pending_migrations_locked(MIGRATIONS, Duration::from_mins(10))?;
+//! conn.run_pending_migrations_locked(diesel_named_lock::migration::MIGRATIONS, Duration::from_mins(10))?;
 //! # Ok(())
 //! # }
 //! ```
@@ -120,8 +118,6 @@
 //!
 //! * **The free functions of this module don't override `sql_select_limit`**, which also limits Diesel's list of the
 //!   applied migrations. Don't set this variable in their session.
-//! * **A killed migration keeps its mark if the account can see a table other than InnoDB**, apart from the
-//!   server's system tables. The migration may have written to that table, and no rollback undoes such a write.
 //! * **Only programs that acquire the lock are excluded.** `diesel migration run` does not acquire it, so [run that
 //!   command under `named-lock run`](crate::docs::migrations#diesels-command-line).
 

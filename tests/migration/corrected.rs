@@ -146,6 +146,17 @@ fn a_file_that_is_safe_to_repeat_is_not_said_to_need_a_repair_if_its_session_end
 }
 
 #[test]
+fn a_file_of_plain_writes_is_rolled_back_after_a_failure_only_without_the_lines() {
+    let writes = [TO_CENTS_ONCE, DUPLICATE_ROW];
+    for (up, expected) in
+        [(writes.join(";"), (Aftermath::Unchanged, 5)), (declared(&writes), (Aftermath::Repeatable, 500))]
+    {
+        let shop = Shop::new(&[&up], &[]);
+        assert_eq!((aftermath(shop.run()), shop.price()), expected);
+    }
+}
+
+#[test]
 fn a_corrected_down_file_finishes_a_revert_or_a_redo() {
     let revert_all =
         |shop: &Shop| shop.database.connect().revert_all_migrations_locked(source(&shop.folder), AMPLE_TIME).map(drop);

@@ -32,27 +32,36 @@ pub mod clear_mark {
 
     include!("clear_mark.rs");
 }
-/// The recipe in a build that has corrected the failed migration, which is written in Rust.
-pub mod clear_mark_in_rust {
-    use std::time::Duration;
+/// The recipe in a build whose source the crate can't read, such as migrations in Rust or a combined source.
+pub mod clear_mark_in_any_source {
+    use std::{cell::RefCell, error::Error, time::Duration};
 
     use diesel::{
-        connection::SimpleConnection,
         migration::{self, Migration, MigrationSource},
         mysql::{Mysql, MysqlConnection},
     };
     use diesel_named_lock::migration::{MigrationError::Unfinished, MigrationExt, Step};
 
-    struct InRust;
-    const MIGRATIONS: InRust = InRust;
+    thread_local! {
+        static SOURCE: RefCell<Option<Box<dyn MigrationSource<Mysql>>>> = RefCell::default();
+    }
 
-    impl MigrationSource<Mysql> for InRust {
+    struct ThreadsSource;
+    const MIGRATIONS: ThreadsSource = ThreadsSource;
+
+    impl MigrationSource<Mysql> for ThreadsSource {
         fn migrations(&self) -> migration::Result<Vec<Box<dyn Migration<Mysql>>>> {
-            let mut source = diesel_migrations::RustMigrationSource::new();
-            let create = |conn: &mut MysqlConnection| conn.batch_execute("CREATE TABLE IF NOT EXISTS half (id INT)");
-            source.add_migration("20261115090000", "half", create).unwrap();
-            source.migrations()
+            SOURCE.with_borrow(|source| source.as_ref().unwrap().migrations())
         }
+    }
+
+    /// Runs the recipe with `source` as its `MIGRATIONS`.
+    pub fn start(
+        conn: &mut MysqlConnection,
+        source: impl MigrationSource<Mysql> + 'static,
+    ) -> Result<(), Box<dyn Error + Send + Sync>> {
+        SOURCE.set(Some(Box::new(source)));
+        migrate(conn)
     }
 
     include!("clear_mark.rs");

@@ -1,7 +1,7 @@
 fn main() -> Result<(), Error> {
     let url = std::env::var("DATABASE_URL")?;
     let manager = || ConnectionManager::<MysqlConnection>::new(&url);
-    for migrations in [migration::MIGRATIONS, MIGRATIONS] {
+    for migrations in [MIGRATIONS, migration::MIGRATIONS] {
         // Unlike `establish`, a pool keeps trying for 30 seconds if the server is still starting.
         let pool_of_one = Pool::builder().max_size(1).build(manager())?;
         pool_of_one.get()?.run_pending_migrations_locked(migrations, 10 * MINUTE)?;
