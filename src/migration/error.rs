@@ -82,7 +82,7 @@ pub enum MigrationError {
     /// for the lock. For example, several processes have asked for the same revert. Nothing has run.
     #[error(
         "no migration was reverted, because another process has meanwhile changed the last applied migration from \
-         {before} to {name}; repeat the call only if you want to revert {name}"
+         {before} to {name}; repeat the call only if you want to revert {name}, and it is still the last one"
     )]
     #[non_exhaustive]
     LastChanged {
@@ -113,8 +113,9 @@ pub enum MigrationError {
         name: Option<String>,
         /// When the attempt began, in whole seconds and by the clock of the host that made it.
         began: SystemTime,
-        /// The statement that clears the mark, as the last step of the repair. It matches only this attempt's mark,
-        /// and a program [can execute it](crate::docs::migrations#clearing-a-mark-in-code).
+        /// The statement that clears the mark, as the last step of the repair. It matches only this attempt's mark.
+        /// A program [may execute it](crate::docs::migrations#clearing-a-mark-in-code) only if `name` is `None`,
+        /// because the next call would otherwise repeat the migration.
         clear: String,
     },
 
@@ -248,16 +249,19 @@ pub enum Aftermath {
 
 /// Returns the advice that ends the message of a failed migration.
 fn advice(step: Step, version: &MigrationVersion<'_>, aftermath: Aftermath) -> String {
-    // A failed run may be the second half of a redo, which can't be repeated.
     let retry = match step {
-        Step::Run => "run the pending migrations",
-        Step::Revert => "repeat the call",
+        // A failed run may be the second half of a redo, which can't be repeated.
+        Step::Run => "and run the pending migrations",
+        // The revert may have been recorded before the connection broke, or someone else may have repeated it since.
+        // The same call would then revert the migration before this one.
+        Step::Revert => "and, if it is still the last applied migration, repeat the call",
     };
     match aftermath {
-        Aftermath::Unchanged => format!("it has changed nothing, so remove the cause and {retry} on a new connection"),
+        Aftermath::Unchanged => format!("it has changed nothing, so remove the cause {retry} on a new connection"),
+        // The refusal may be about a later attempt that has changed data, so its `DELETE` alone is not safe.
         Aftermath::UnchangedButMarked => format!(
-            "it has changed nothing, so remove the cause and {retry} on a new connection; if that is refused, execute \
-             the `DELETE` that the refusal prints"
+            "it has changed nothing, so remove the cause {retry} on a new connection; if that is refused, follow the \
+             repair that the refusal names"
         ),
         Aftermath::Marked => {
             format!("it may have partly taken effect, and in that case is not repeated; follow {REPAIR_GUIDE}")
@@ -265,10 +269,10 @@ fn advice(step: Step, version: &MigrationVersion<'_>, aftermath: Aftermath) -> S
         Aftermath::Repeatable if versions::is_own(version) => format!(
             "keep the tables of diesel-named-lock, which hold its tokens and runs; its current migrations are safe to \
              repeat, so remove the cause (such as a long transaction, a copy of its old SQL, or an upgrade without \
-             `GRANT CREATE, ALTER, SELECT` on these tables) and {retry} on a new connection"
+             `GRANT CREATE, ALTER, SELECT` on these tables) {retry} on a new connection"
         ),
         Aftermath::Repeatable => {
-            format!("it declares that it is safe to repeat, so remove the cause and {retry} on a new connection")
+            format!("it declares that it is safe to repeat, so remove the cause {retry} on a new connection")
         }
     }
 }

@@ -41,12 +41,13 @@ pub(super) fn check<DB: Backend>(
         let version = name.version().to_string();
         let reason = if version.chars().count() > COLUMN_WIDTH {
             format!(
-                "its version is longer than the {COLUMN_WIDTH} characters that Diesel can record; shorten the version"
+                "its version is longer than the {COLUMN_WIDTH} characters that Diesel can record; Diesel's own tools \
+                 may have run it without a record, so check the data before you shorten the version"
             )
         } else if let Some(other) = seen.insert(fold(&version), name) {
             format!(
-                "Diesel's table can't tell its version from that of {other}; find out from the schema which of them \
-                 has run, and give the other one a new version"
+                "Diesel's table can't tell its version from that of {other}; find out from the schema and the data \
+                 which of them has run, and give the other one a new version"
             )
         } else if let Some(other) = recorded.get(&fold(&version)).filter(|_| !applied.contains(&version)) {
             format!(

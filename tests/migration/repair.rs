@@ -2,8 +2,9 @@
 
 use std::time::{Duration, SystemTime};
 
-use diesel_named_lock::migration::{MigrationError, MigrationExt};
-use testkit::{common::*, manual::*};
+use diesel::{connection::SimpleConnection, prelude::*};
+use diesel_named_lock::migration::{Aftermath, MigrationError, MigrationExt};
+use testkit::{backend::DbConnection, common::*, interrupting::InterruptingProxy, manual::*};
 
 use crate::{fixture::*, prices::*};
 
@@ -128,8 +129,61 @@ fn the_statement_of_an_earlier_refusal_does_not_clear_a_later_mark() {
     shop.assert_repeat_is_refused();
 }
 
+/// A repair that began by starting the build with the migration would run that migration again in both cases.
 #[test]
-fn the_first_step_finds_that_a_run_was_recorded_before_its_connection_broke() {
+fn the_first_step_stops_a_second_operator_after_a_release_has_cleared_the_mark_or_a_revert_was_finished() {
+    let marks = format!("SELECT COUNT(*) AS number FROM ({}) AS marks", guides_sql("SELECT version FROM"));
+    let (run, reverted) = (Shop::new(&[], &[]), Shop::migrated(&[FROM_CENTS, TYPO]));
+    run.kill_after(&[TO_CENTS, DDL]);
+    reverted.revert().unwrap_err();
+    for (shop, repair) in [(run, "DO 0".into()), (reverted, delete_version())] {
+        let mut conn = shop.database.connect();
+        assert_eq!(number(&mut conn, &marks), Some(1));
+        shop.execute(&[&repair, &refusal(shop.run())]);
+        assert_eq!(number(&mut conn, &marks), Some(0));
+    }
+}
+
+/// The refusal may be about a later attempt, which has changed data.
+#[test]
+fn a_mark_that_could_not_be_removed_leads_to_the_whole_repair_and_not_only_to_its_delete() {
+    let shop = Shop::new(&[ADD_KEY, TO_CENTS], &[]);
+    let proxy = InterruptingProxy::to(&shop.database.tcp_url());
+    let mut conn = DbConnection::establish(proxy.url()).unwrap();
+    proxy.interrupt(u32::MAX, "DELETE FROM __diesel_schema_migrations");
+    let failed = conn.run_pending_migrations_locked(source(&shop.folder), AMPLE_TIME);
+    let message = failed.as_ref().unwrap_err().to_string();
+    assert_eq!((aftermath(failed), shop.price()), (Aftermath::UnchangedButMarked, 5));
+    assert!(message.ends_with("follow the repair that the refusal names") && !message.contains("DELETE"), "{message}");
+    shop.execute(&[REMOVE_DUPLICATE, &refusal(shop.run())]);
+    shop.assert_next_start_is_correct();
+}
+
+/// Once the migration is reverted, the same call would revert the migration before it.
+#[test]
+fn a_failed_revert_is_to_be_repeated_only_while_its_migration_is_the_last_one() {
+    for (first, expected) in [("DO 0".into(), Aftermath::Unchanged), (declaration_of_safety(), Aftermath::Repeatable)] {
+        let shop = Shop::migrated(&[&first, "NONSENSE"]);
+        let failed = shop.revert();
+        let message = failed.as_ref().unwrap_err().to_string();
+        assert_eq!(aftermath(failed), expected);
+        assert!(message.contains("if it is still the last applied migration, repeat the call"), "{message}");
+        shop.write("down.sql", FROM_CENTS);
+        shop.revert().unwrap();
+        shop.assert_reverted();
+    }
+}
+
+#[test]
+fn a_new_database_can_be_dropped_and_created_again_in_place_of_a_repair() {
+    let shop = Shop::new(&[], &[]);
+    shop.kill_after(&[TO_CENTS, DDL]);
+    connect().batch_execute(&format!("DROP DATABASE {0}; CREATE DATABASE {0}", shop.database.name)).unwrap();
+    shop.assert_next_start_is_correct();
+}
+
+#[test]
+fn starting_the_build_shows_that_a_run_was_recorded_before_its_connection_broke() {
     let shop = Shop::new(&[DDL, TO_CENTS], &[]);
     shop.execute(&["CREATE TABLE gate AS SELECT 1 AS id"]);
     let wait_at_gate = "IF NEW.version = '2' THEN UPDATE gate SET id = 2; END IF";

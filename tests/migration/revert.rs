@@ -42,6 +42,7 @@ fn of_three_callers_that_wait_for_the_lock_only_one_reverts_a_migration() {
     assert_eq!((applied(&database), errors.len()), (version_strings(["2", "1"]), 2));
     for error in errors {
         assert!(!error.is_transient() && error.to_string().contains("from 3_three to 2_two"), "{error}");
+        assert!(error.to_string().ends_with("and it is still the last one"), "{error}");
     }
     let repeated = database.connect().revert_last_migration_locked(source(&migrations), AMPLE_TIME);
     assert_eq!(repeated.unwrap().to_string(), "2");

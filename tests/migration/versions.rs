@@ -31,7 +31,7 @@ fn a_version_of_more_than_50_characters_is_refused_before_any_migration_runs() {
     assert_every_call_is_refused(
         &database,
         &migrations(&[("1_one", CREATE, ""), (&too_long, "DO 0", "")]),
-        &[&too_long],
+        &[&too_long, "check the data"],
     );
     database
         .connect()
@@ -44,7 +44,7 @@ fn a_version_of_more_than_50_characters_is_refused_before_any_migration_runs() {
 fn two_migrations_with_one_version_are_refused_even_if_that_version_is_recorded() {
     for (first, second) in [("2026-01-01_one", "20260101_two"), ("2026a_one", "2026A_two")] {
         let (database, both) = (database(), migrations(&[(first, "DO 0", "DO 0"), (second, CREATE, "DO 0")]));
-        assert_every_call_is_refused(&database, &both, &[first, second]);
+        assert_every_call_is_refused(&database, &both, &[first, second, "the schema and the data"]);
         database
             .connect()
             .run_pending_migrations_locked(source(&migrations(&[(first, "DO 0", "")])), AMPLE_TIME)
