@@ -126,11 +126,12 @@ pub enum MigrationError {
     /// If you called a method of [`MigrationExt`](super::MigrationExt), it has killed the session, because the
     /// session's state is unknown. Use a new connection.
     #[error(
-        "migration {name} failed to {step} (version {version}; {} before it: {}){}: {source}; {}",
+        "migration {name} failed to {step} (version {version}; {} before it: {}){}: {source}{}; {}",
         // A redo has reverted the migration that it then fails to run.
         if *step == Step::Revert || done.contains(version) { "reverted" } else { "completed" },
         listed(.done),
         .statement.map_or_else(String::new, |number| format!(" at statement {number}")),
+        source.source().map_or_else(String::new, |cause| format!(": {cause}")),
         advice(*.step, .version, *.aftermath)
     )]
     #[non_exhaustive]

@@ -1,6 +1,6 @@
 //! Tests the errors that are returned when migrations fail or can't start.
 
-use std::{assert_matches, thread};
+use std::{assert_matches, io, thread};
 
 use diesel::{connection::SimpleConnection, prelude::*};
 use diesel_named_lock::{
@@ -10,7 +10,7 @@ use diesel_named_lock::{
 
 use testkit::common::*;
 
-use crate::fixture::*;
+use crate::{fixture::*, prices::Shop};
 
 #[test]
 fn a_failed_migration_is_reported_with_its_version_and_the_completed_versions() {
@@ -154,4 +154,17 @@ fn after_a_query_of_the_harness_was_killed_the_same_connection_can_try_again() {
     let (first, second) = tries.join().unwrap();
     assert_matches!(first, Err(MigrationError::Unplanned { .. }));
     assert_eq!(version_strings(second.unwrap()), ["4"]);
+}
+
+#[test]
+fn the_message_has_a_cause_that_the_migrations_error_gives_only_as_its_source() {
+    #[derive(Debug, thiserror::Error)]
+    #[error("no prices")]
+    struct NoPrices(#[source] io::Error);
+
+    let failed = Shop::new(&[], &[]).run_in_rust(|_| {
+        Err(diesel::result::Error::DeserializationError(NoPrices(io::Error::other("the file is missing")).into()))
+    });
+    let message = failed.unwrap_err().to_string();
+    assert!(message.contains("no prices: the file is missing; it has changed nothing"), "{message}");
 }
