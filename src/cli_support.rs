@@ -17,7 +17,8 @@ use crate::{
     },
 };
 pub use crate::{
-    escape::Escaped, excerpt::excerpt, fence::nonblocking::next_common_token, statement::transport::ACCEPT_TRANSPORT,
+    escape::Escaped, excerpt::excerpt, fence::nonblocking::next_common_token, guide::Guide,
+    statement::transport::ACCEPT_TRANSPORT,
 };
 
 /// Queries whether the server is read-only, with the test that a section makes when it acquires its lock.

@@ -167,6 +167,8 @@ mod escape;
 mod excerpt;
 #[cfg(feature = "fence")]
 pub mod fence;
+#[cfg(any(feature = "fence", feature = "job", feature = "migrations", feature = "operator"))]
+mod guide;
 #[cfg(feature = "job")]
 pub mod job;
 pub mod leadership;

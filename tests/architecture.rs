@@ -8,7 +8,7 @@ use std::{
 
 /// The layers, lowest first. A module may import only from layers below its own, which rules out cycles.
 const LAYERS: [&[&str]; 10] = [
-    &["escape", "excerpt"],
+    &["escape", "excerpt", "guide"],
     &["name", "nesting", "time", "timestamp", "value_types"],
     &["error", "migration_mark", "queue", "statement"],
     &["driver"],

@@ -4,6 +4,9 @@
 -- differ only in letter case (on MariaDB), accents or trailing blanks. To read them in a client that shows bytes as hexadecimal:
 -- SELECT CONVERT(job USING utf8mb4), CONVERT(job_key USING utf8mb4), …
 --
+-- Two columns have a second use. Unless the run was made due, `waived_run` holds the run's flags, as a number that is larger than `runs`.
+-- In the row whose key is `#named-lock:period`, which records the job's last period, `key_lock` holds the job's schedule.
+--
 -- The index lets a monitor find failed and unfinished runs without reading those that succeeded. If it began with `job`, the server could
 -- also use it to record a run, and would then lock index entries of other jobs.
 CREATE TABLE IF NOT EXISTS named_lock_ledger (

@@ -3,6 +3,7 @@
 use super::FencingToken;
 use crate::{
     error::{NamedLockError, recover},
+    guide::Guide,
     name::LockName,
 };
 
@@ -35,7 +36,8 @@ pub enum FenceError {
         "no fencing token for named lock `{name}`: the current database has no table `named_lock_fences` that this account \
          may write to: {source}; check the database and the grant `SELECT, INSERT, UPDATE ON named_lock_fences`; on \
          first use, run `migration::MIGRATIONS` (feature `migrations`) or the table's `up.sql`; recreating a dropped \
-         table repeats old tokens; see docs/fencing.md#repairing-the-table-of-tokens in diesel-named-lock",
+         table repeats old tokens; see {}",
+        Guide("fencing.md#repairing-the-table-of-tokens"),
         name = .name.escaped()
     )]
     #[non_exhaustive]

@@ -19,6 +19,7 @@ use super::{
 use crate::{
     driver::{Driver, retry::Failed},
     error::NamedLockError,
+    guide::Guide,
     section::{
         job_transaction::{Atomicity, rolled_back},
         log_line::TARGET,
@@ -29,8 +30,7 @@ use crate::{
 
 const NOT_ATOMIC: &str = "has succeeded, but the run was not atomic, because a statement such as `TRUNCATE` or a \
                           procedure has committed; a run that fails after that is not retried; use `run` for such \
-                          SQL, or `DELETE FROM` instead of `TRUNCATE`; see \
-                          docs/jobs.md#a-partly-committed-run in diesel-named-lock";
+                          SQL, or `DELETE FROM` instead of `TRUNCATE`";
 
 impl SingletonJob {
     /// Records the closure's success or failure in the ledger, and returns the outcome of the run. Also ends the
@@ -110,7 +110,8 @@ impl SingletonJob {
             tracker.end_transaction::<D, C>(conn).await;
         }
         if atomicity == Atomicity::CommittedEarly {
-            warn!(target: TARGET, "job `{}` {NOT_ATOMIC}", self.name().escaped());
+            let (name, guide) = (self.name().escaped(), Guide("jobs.md#a-partly-committed-run"));
+            warn!(target: TARGET, "job `{name}` {NOT_ATOMIC}; see {guide}");
         }
         if self.ended_rows(started).with_job_row && !rows.with_job_row {
             let end = sql::end(self.job_row(), None);

@@ -7,10 +7,11 @@ use std::{
 
 use jiff::fmt::friendly::SpanPrinter;
 
-use super::report::{check_the_data_and_code, for_this_run, given_up, subject};
+use super::report::{check_the_data, check_the_data_and_code, for_this_run, given_up, subject};
 use crate::{
     driver::retry::Failed,
     error::{NamedLockError, recover, text::held_by},
+    guide::Guide,
     name::{LockName, text::excerpt},
     nesting::Origin,
     timestamp::format_time,
@@ -208,8 +209,7 @@ pub enum JobError {
     /// A run of [`run_transaction`](super::SingletonJob::run_transaction) has failed, but [a part of its work may be
     /// stored](crate::docs::jobs#a-partly-committed-run), for example because `TRUNCATE` or a procedure has committed,
     /// or because a MyISAM table can't roll back. A retry could repeat that part, so the run's period, key or interval
-    /// is given up. Check the data, and then call [`make_due`](super::SingletonJob::make_due) or
-    /// [`mark_done`](super::SingletonJob::mark_done) for the run's key or [period](super::SingletonJob::for_period).
+    /// is given up until you [repair it](crate::docs::jobs#repairing-a-run).
     ///
     /// This error replaces the closure's own error.
     #[error(
@@ -310,9 +310,10 @@ pub enum JobError {
     #[error(
         "job `{job}` was not changed: its last run had another schedule, with periods of {} and an offset of {}; to \
          settle that run or keep its schedule, leave out `once_per` and `offset`; to skip a new schedule's current \
-         period, rename the job; see docs/jobs.md#renaming-a-job in diesel-named-lock",
+         period, rename the job; see {}",
         SpanPrinter::new().unsigned_duration_to_string(.period),
         SpanPrinter::new().unsigned_duration_to_string(.offset),
+        Guide("jobs.md#renaming-a-job"),
         job = .job.escaped()
     )]
     #[non_exhaustive]
@@ -326,11 +327,14 @@ pub enum JobError {
     },
 
     /// A repair has changed nothing, because the period that you [named](super::SingletonJob::for_period) is over. The
-    /// job won't run for that period again. To make up for it, run a [backfill](crate::docs::jobs#backfills).
+    /// job won't run for that period again. The ledger keeps only the last period, so it may not show that somebody else
+    /// has repaired this one. Check the data, and run a [backfill](crate::docs::jobs#backfills) only if the work is
+    /// missing.
     #[error(
-        "job `{job}` was not changed: period {} is over, and won't run again; if its work is missing, run a backfill; \
-         see docs/jobs.md#backfills in diesel-named-lock",
+        "job `{job}` was not changed: period {} is over, and won't run again; the ledger may no longer know whether its \
+         work was done, so check the data, and run a backfill only if the work is missing; see {}",
         format_time(*.start),
+        Guide("jobs.md#backfills"),
         job = .job.escaped()
     )]
     #[non_exhaustive]
@@ -470,14 +474,16 @@ pub enum JobError {
     /// [`NotDue`](super::JobOutcome::NotDue) instead, and logs the error at `warn` level. But every job returns this
     /// error after a run that has [committed a part of its work](crate::docs::jobs#a-partly-committed-run).
     #[error(
-        "job `{job}` has not run: {}{}; {}",
+        "job `{job}` has not run: {}{}{}",
         .next.map_or_else(String::new, |next| format!("not due before {}, by the server's clock: ", format_time(next))),
         given_up(.key, .period, *.attempts, *.committed_early),
         if *.committed_early {
-            check_the_data_and_code(.key.is_some(), .period)
-        } else {
-            "fix the cause, then allow more attempts, or call `make_due`".to_owned()
+            format!("; {}", check_the_data_and_code(.key.is_some(), .period))
+        } else if *.rolled_back {
+            "; fix the cause, then allow more attempts, or call `make_due`".to_owned()
                 + &for_this_run(.key.is_some(), .period)
+        } else {
+            format!(", but its work may be done; {}", check_the_data(.key.is_some(), .period))
         },
         job = .job.escaped()
     )]
@@ -495,6 +501,9 @@ pub enum JobError {
         next: Option<SystemTime>,
         /// Whether the last run has committed a part of its work.
         committed_early: bool,
+        /// Whether the last run's work was rolled back, which only `run_transaction` does. Otherwise that work may be
+        /// done, in part or in full, so [check the data](crate::docs::jobs#repairing-a-run) before you retry it.
+        rolled_back: bool,
     },
 }
 

@@ -143,8 +143,8 @@ pub struct JobStatus {
     /// job on which you call `status`.
     pub given_up: bool,
     /// Whether the job is given up because the run had [committed a part of its
-    /// work](crate::docs::jobs#a-partly-committed-run). Check the data, and then call
-    /// [`make_due`](crate::job::SingletonJob::make_due) or [`mark_done`](crate::job::SingletonJob::mark_done).
+    /// work](crate::docs::jobs#a-partly-committed-run). [Check the data](crate::docs::jobs#repairing-a-run) before you
+    /// retry such a run.
     pub committed_early: bool,
     /// Whether the run has succeeded or is in progress, and [`allow_repeat`](crate::job::SingletonJob::allow_repeat)
     /// has made its work due again. This stays true until the next run starts, the run's period ends, or you call

@@ -235,7 +235,9 @@ impl SingletonJob {
             return Skip::NotDue(NotDueReason::AwaitingRetry, next);
         }
         let (job, key, committed_early) = (self.name().clone(), self.key.clone(), past.committed_early);
-        let error = JobError::GivenUp { job, key, period: row.period(), attempts: past.attempt, next, committed_early };
+        let rolled_back = !committed_early && row.flags().is_some_and(|flags| flags.is_in_transaction);
+        let (period, attempts) = (row.period(), past.attempt);
+        let error = JobError::GivenUp { job, key, period, attempts, next, committed_early, rolled_back };
         if self.fails_if_given_up || committed_early {
             return error.into();
         }

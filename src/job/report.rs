@@ -9,11 +9,11 @@ use diesel::result::Error;
 use log::warn;
 
 use super::{error::JobError, outcome::JobRun, singleton::SingletonJob};
-use crate::{name::text::excerpt, section::log_line::TARGET, timestamp::format_time};
+use crate::{guide::Guide, name::text::excerpt, section::log_line::TARGET, timestamp::format_time};
 
 type Period = Option<Range<SystemTime>>;
 
-const SEE_GUIDE: &str = "see docs/jobs.md#a-partly-committed-run in diesel-named-lock";
+const REPAIR_GUIDE: Guide = Guide("jobs.md#repairing-a-run");
 
 impl SingletonJob {
     pub(super) fn not_recorded_error(&self, run: &JobRun, source: Error) -> JobError {
@@ -62,17 +62,18 @@ pub(super) fn for_this_run(has_key: bool, period: &Period) -> String {
     }
 }
 
-/// Returns the advice for a run that is given up because it has committed a part of its work.
+/// Returns the advice for a run that is given up, and whose work may be stored, in part or in full.
 pub(super) fn check_the_data(has_key: bool, period: &Period) -> String {
-    format!("{}; {SEE_GUIDE}", settle(has_key, period))
+    format!("{}; see {REPAIR_GUIDE}", settle(has_key, period))
 }
 
-/// Like [`check_the_data`], but for the job's programmer, who can also keep the failure from recurring.
+/// Like [`check_the_data`], but for a run of `run_transaction` that has committed a part of its work. The job's
+/// programmer can also keep that from recurring.
 pub(super) fn check_the_data_and_code(has_key: bool, period: &Period) -> String {
     let cure = "use `run` for non-transactional SQL, or `DELETE FROM` instead of `TRUNCATE`";
-    format!("{}; {cure}; {SEE_GUIDE}", settle(has_key, period))
+    format!("{}; {cure}; see {REPAIR_GUIDE}", settle(has_key, period))
 }
 
 fn settle(has_key: bool, period: &Period) -> String {
-    format!("check the data, then call `make_due` or `mark_done`{}", for_this_run(has_key, period))
+    format!("check the data, then call `mark_done` or `make_due`{}", for_this_run(has_key, period))
 }

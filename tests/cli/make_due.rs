@@ -37,6 +37,27 @@ fn a_key_that_was_given_up_gets_new_attempts() {
 }
 
 #[test]
+fn the_advice_for_a_command_that_was_killed_or_has_failed_after_its_payment_pays_once() {
+    for once in ["--once-for 7", "--once-per 36500d"] {
+        for end in ["kill -9 $PPID", "kill -9 $$", "false"] {
+            let job = Job::new();
+            let pay =
+                |then: &str| job.start("run", &format!("{once} --max-attempts 1 -c 'echo paid; {then}'")).finish();
+            assert_eq!(pay(end).stdout, "paid\n");
+            let error = pay("true").stderr;
+            assert_one_message(&error, "its work may be done; check the data, then use `named-lock mark-done");
+            assert_short(&error);
+            assert_guide_says(&error, &["Check the data", "`mark_done`", "`make_due`"]);
+            for _ in ["one operator", "a second operator"] {
+                assert_eq!(job.follow_advice(&error, "mark-done").status, 0);
+                assert_eq!(pay("true").stdout, "");
+            }
+            assert_failure(&job.follow_advice(&error, "make-due"), 1, "has already succeeded");
+        }
+    }
+}
+
+#[test]
 fn advice_that_is_pasted_twice_runs_the_work_once_whatever_the_name_and_the_key() {
     let job = Job::new();
     for (start, key) in [("", "7"), ("-", "-it's $HOME"), ("a b|", "`x`\n|\\'\u{202e}ü1")] {
@@ -126,8 +147,10 @@ fn the_message_says_by_when_a_period_must_be_called() {
     job.assert_run("--once-per 36500d false", 1, "");
     for result in ["is due again", "is unchanged: it was already due"] {
         let output = job.output_of("make-due", "");
-        let parts = [result, "for period 1970-01-01T00:00:00Z", "call it before 2069-12-06T23:59:50Z", "backfill"];
+        let parts = [result, "for period 1970-01-01T00:00:00Z", "call it before 2069-12-06T23:59:50Z"];
         assert!(parts.iter().all(|part| output.contains(part)), "{output}");
+        // A reader who has missed that time can't know whether a timer has called the job, and must check the data.
+        assert!(!output.contains("backfill"), "{output}");
     }
 }
 
@@ -167,8 +190,9 @@ fn advice_that_is_followed_one_period_late_is_refused_and_points_to_a_backfill()
     job.assert_run(&format!("{DECADE} echo ran"), 0, "ran");
     for subcommand in ["make-due", "mark-done"] {
         let refused = job.follow_advice(&alarm, subcommand);
-        assert_failure(&refused, 1, "run a backfill");
-        assert_guide_says(&refused.stderr, &["backfill", "--once-for", "NAMED_LOCK_PERIOD"]);
+        assert_failure(&refused, 1, "check the data, and run a backfill only if");
+        assert_short(&refused.stderr);
+        assert_guide_says(&refused.stderr, &["Check the data", "backfill", "--once-for", "NAMED_LOCK_PERIOD"]);
     }
     job.assert_run(&format!("{DECADE} echo ran"), 75, "");
 }

@@ -166,6 +166,18 @@ fn a_success_after_the_lock_was_lost_announces_the_retry() {
 }
 
 #[test]
+fn a_command_that_exits_with_0_because_its_lock_was_lost_is_not_advised_as_done() {
+    let job = Job::new();
+    let mut lost =
+        job.start("run", r#"--once-for 7 -c 'trap "exit 0" TERM; echo half; while sleep 0.1; do :; done; exit 0'"#);
+    lost.stdout.wait_for("half");
+    kill(holder(&job.0.name).unwrap());
+    assert_eq!(lost.status(), 76);
+    let stderr = lost.finish().stderr;
+    assert!(stderr.contains("check the data, and only if its work is complete, use `named-lock mark-done"), "{stderr}");
+}
+
+#[test]
 fn each_outcome_of_a_run_is_listed_with_host_and_exit_status() {
     let (job, keys) = (Job::new(), ["state", "exit_status", "failures"]);
     job.assert_run("--once-per 1d -c 'exit 3'", 3, "");

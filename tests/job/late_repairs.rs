@@ -3,7 +3,7 @@
 use std::{assert_matches, time::Duration};
 
 use diesel::{Connection, connection::SimpleConnection, result::Error::NotFound};
-use diesel_named_lock::job::{JobError, SingletonJob};
+use diesel_named_lock::job::{JobError, JobOutcome, SingletonJob};
 use testkit::{backend::DbConnection, common::*, hooks::before_statement, logged::logged, manual::*};
 
 use crate::database::*;
@@ -53,15 +53,66 @@ impl Shop {
         [error.unwrap().to_string(), warning, later.to_string(), alarms[0].to_string()]
     }
 
+    /// Uses up the first day's only attempt, with a run that stores `items` items and then fails or is killed. Returns the
+    /// error of the next call.
+    fn give_up(&mut self, items: u32, is_killed: bool, is_in_transaction: bool) -> String {
+        let (limited, mut host) = (self.daily.clone().max_attempts(1).fail_if_given_up(), self.database.connect());
+        set_clock(&mut host, HOUR);
+        let work = |conn: &mut DbConnection| {
+            (1..=items).try_for_each(|item| charge(conn, 0, item))?;
+            if is_killed {
+                kill(id(conn));
+            }
+            Err::<(), _>(JobError::from(NotFound))
+        };
+        match is_in_transaction {
+            true => limited.run_transaction(&mut host, work).unwrap_err(),
+            false => limited.run(&mut host, work).unwrap_err(),
+        };
+        assert_free_soon(limited.name().as_str());
+        run(&limited, &mut self.conn).unwrap_err().to_string()
+    }
+
+    /// Does what `message` says, and no more. So the data is checked only if the message asks for that.
+    fn follow(&mut self, message: &str) {
+        let named = self.by_name.clone().for_period(advised_period(message));
+        if self.finds_work_complete(message) {
+            assert_matches!(named.mark_done(&mut self.conn), Ok(_) | Err(JobError::PeriodOver { .. }));
+            return;
+        }
+        if message.contains("check the data") {
+            assert_guide_says(&message, &["Check the data", "`mark_done`", "undo the stored part", "`make_due`"]);
+            self.conn.batch_execute("DELETE FROM charges WHERE day = 0").unwrap();
+        }
+        match named.make_due(&mut self.conn) {
+            Ok(_) | Err(JobError::AlreadySucceeded { .. }) => {}
+            Err(error) => self.backfill(&error),
+        }
+    }
+
+    fn finds_work_complete(&mut self, message: &str) -> bool {
+        message.contains("check the data")
+            && number(&mut self.conn, "SELECT COUNT(*) AS number FROM charges WHERE day = 0") == Some(2)
+    }
+
+    /// Makes up for the first day as `error` advises.
+    fn backfill(&mut self, error: &JobError) {
+        assert_matches!(error, JobError::PeriodOver { .. });
+        assert_short(&error.to_string());
+        assert_guide_says(error, &["check the data first", "with a key instead of a period"]);
+        if !self.finds_work_complete(&error.to_string()) {
+            let backfill = self.by_name.clone().once_for("day 0");
+            let outcome = backfill.run(&mut self.conn, |conn| charge(conn, 0, 1).and(charge(conn, 0, 2)));
+            assert_matches!(outcome, Ok(JobOutcome::Ran(())));
+        }
+    }
+
     /// Repeats the first day's work as `message` advises.
     fn repeat(&mut self, message: &str, is_late: bool) {
         let made_due = self.by_name.clone().for_period(advised_period(message)).make_due(&mut self.conn);
         assert_eq!(made_due.is_err(), is_late, "{made_due:?}");
         if let Err(error) = made_due {
-            assert_matches!(error, JobError::PeriodOver { .. });
-            assert_guide_says(&error, &["with a key instead of a period"]);
-            let backfill = self.by_name.clone().once_for("day 0");
-            assert_eq!(backfill.run(&mut self.conn, |conn| charge(conn, 0, 1).and(charge(conn, 0, 2))).unwrap(), RAN);
+            self.backfill(&error);
         }
     }
 
@@ -120,15 +171,30 @@ fn a_partly_committed_run_that_is_finished_by_hand_is_not_repeated_and_no_other_
 }
 
 #[test]
-fn a_period_that_has_used_up_its_attempts_is_repeated_once() {
-    at_once_and_late(|mut shop, wait, is_late| {
-        let limited = shop.daily.clone().max_attempts(1).fail_if_given_up();
-        run_and_fail(&limited, &mut shop.conn);
-        let error = run(&limited, &mut shop.conn).unwrap_err().to_string();
-        wait(&mut shop);
-        shop.repeat(&error, is_late);
-        shop.assert_all_is_charged_once(is_late);
-    });
+fn the_advice_for_a_period_that_has_used_up_its_attempts_stores_its_work_once() {
+    for (items, is_killed, is_in_transaction) in
+        [(0, false, false), (1, false, false), (2, true, false), (2, false, true), (2, true, true)]
+    {
+        at_once_and_late(|mut shop, wait, is_late| {
+            let error = shop.give_up(items, is_killed, is_in_transaction);
+            assert_eq!(error.contains("work may be done"), !is_in_transaction, "{error}");
+            wait(&mut shop);
+            for _ in ["one operator", "a second operator"] {
+                shop.follow(&error);
+            }
+            shop.assert_all_is_charged_once(is_late);
+        });
+    }
+}
+
+#[test]
+fn a_period_that_a_colleague_has_repaired_is_not_stored_again_after_the_next_period_has_run() {
+    let mut shop = Shop::new();
+    let error = shop.give_up(2, false, true);
+    shop.follow(&error);
+    (0..2).for_each(|day| shop.tick(day));
+    shop.follow(&error);
+    shop.assert_all_is_charged_once(true);
 }
 
 #[test]

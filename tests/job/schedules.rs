@@ -2,7 +2,7 @@
 
 use std::assert_matches;
 
-use diesel_named_lock::job::{JobOutcome, SingletonJob};
+use diesel_named_lock::job::{JobError, JobOutcome, SingletonJob};
 
 use crate::database::*;
 
@@ -49,4 +49,15 @@ fn a_shorter_period_a_new_offset_and_a_backfill_are_not_errors() {
     }
     assert_runs(&job().once_for(1), &mut conn);
     assert_eq!(run(&job().once_for(1), &mut conn).unwrap(), NEVER_AGAIN);
+}
+
+#[test]
+fn calls_during_an_overrun_fail_with_periods_and_are_busy_with_an_interval() {
+    let database = database_with_ledger();
+    let [mut running, mut later] = [(); 2].map(|()| database.connect());
+    set_clock(&mut running, HOUR);
+    set_clock(&mut later, HOUR + 3 * MINUTE);
+    let mut call_during_run = |job: SingletonJob| job.run(&mut running, |_| run(&job, &mut later));
+    assert_matches!(call_during_run(job("period").once_per(MINUTE)), Err(JobError::OtherWorkRunning { .. }));
+    assert_matches!(call_during_run(job("interval").at_most_every(MINUTE)), Ok(JobOutcome::Ran(JobOutcome::Busy(_))));
 }

@@ -4,7 +4,7 @@
 use std::{fmt::Display, time::Duration};
 
 use diesel::result::Error::QueryBuilderError;
-use diesel_named_lock::{LockName, NamedLockError, job::JobError};
+use diesel_named_lock::{LockName, NamedLockError, cli_support::Guide, job::JobError};
 
 use crate::{
     exit_status,
@@ -83,8 +83,8 @@ impl Failure {
         Self::unavailable(format!(
             "--fenced for `{name}` needs a table `named_lock_fences` that this account may write to: {cause}; check \
              the database and the grant `SELECT, INSERT, UPDATE ON named_lock_fences`; on first use, run \
-             `named-lock init --apply`; recreating a dropped table repeats old tokens; see \
-             docs/fencing.md#repairing-the-table-of-tokens in diesel-named-lock"
+             `named-lock init --apply`; recreating a dropped table repeats old tokens; see {}",
+            Guide("fencing.md#repairing-the-table-of-tokens")
         ))
     }
 
@@ -125,9 +125,10 @@ impl From<JobError> for Failure {
             JobError::OtherSchedule { job, period, offset, .. } => Self::unchanged(format!(
                 "job `{job}` was not changed: its last run had another schedule, `--once-per {} --offset {}`; to \
                  settle that run or keep its schedule, leave out both options; to skip a new schedule's current \
-                 period, rename the job; see docs/jobs.md#renaming-a-job in diesel-named-lock",
+                 period, rename the job; see {}",
                 in_one_unit(period),
-                in_one_unit(offset)
+                in_one_unit(offset),
+                Guide("jobs.md#renaming-a-job")
             )),
             JobError::NoKey { job, .. } => Self::unchanged(format!(
                 "job `{job}` was not changed: it has run for keys, and none is given; add --once-for KEY"
@@ -138,9 +139,10 @@ impl From<JobError> for Failure {
                  job, give `mark-done` its --once-per and --offset"
             )),
             JobError::PeriodOver { job, start, .. } => Self::unchanged(format!(
-                "job `{job}` was not changed: period {} is over, and won't run again; if its work is missing, run a \
-                 backfill; see docs/cli.md#running-a-job-again in diesel-named-lock",
-                format_time(start)
+                "job `{job}` was not changed: period {} is over, and won't run again; the ledger may no longer know \
+                 whether its work was done, so check the data, and run a backfill only if the work is missing; see {}",
+                format_time(start),
+                Guide("cli.md#running-a-job-again")
             )),
             JobError::UnknownPeriod { .. } => Self::unchanged(error),
             JobError::OtherKeyRunning { .. } | JobError::OtherWorkRunning { .. } | JobError::RunInProgress { .. } => {

@@ -41,7 +41,10 @@ Exit status:
 ///
 /// The next `run` of the job executes its command, even if the job has used up its attempts. For a period, that run
 /// must start before the period ends, and the output says when that is. This command runs nothing itself. It refuses
-/// work that has succeeded or is running, so it is safe if somebody else has already repaired the failure.
+/// work that has succeeded or is running, in case somebody else has already repaired the failure.
+///
+/// A command that has failed or was killed may have done its work, so check the data first. If the work is complete,
+/// use `mark-done` instead.
 #[derive(Args)]
 #[command(after_help = MAKE_DUE_HELP)]
 pub struct MakeDueOptions {

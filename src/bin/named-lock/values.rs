@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use diesel_named_lock::{InvalidName, LockName};
+use diesel_named_lock::{InvalidName, LockName, cli_support::Guide};
 use url::Url;
 
 /// Parses a lock name. Rewords the library's errors, because their advice is meant for Rust programmers.
@@ -59,11 +59,10 @@ pub fn positive_duration(text: &str) -> Result<Duration, String> {
 pub fn period(text: &str) -> Result<Duration, String> {
     let period = positive_duration(text)?;
     if units(text).any(|unit| unit.starts_with("month") || unit.starts_with('y')) {
-        return Err(
-            "months and years have no fixed length: use the date as a key, as in `--once-for \"$(date +%Y-%m)\"`; \
-                    see docs/cli.md#calendar-dates in diesel-named-lock"
-                .to_owned(),
-        );
+        return Err(format!(
+            "months and years have no fixed length: use the date as a key, as in `--once-for \"$(date +%Y-%m)\"`; see {}",
+            Guide("cli.md#calendar-dates")
+        ));
     }
     Ok(period)
 }

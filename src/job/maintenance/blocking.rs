@@ -18,8 +18,12 @@ impl SingletonJob {
     /// has never run is not affected.
     ///
     /// **This method never leads to a second success** of the same key, period or interval. It refuses work that has
-    /// succeeded, is marked as done or is running, so it is safe if several callers repair the same failure. Only the
+    /// succeeded, is marked as done or is running, so several callers may repair the same failure. Only the
     /// last run counts, so a [repeat](Self::allow_repeat) that has failed can be retried like any other run.
+    ///
+    /// **A run that has not succeeded may still have done its work**, unless `run_transaction` has rolled it back. So
+    /// [check the data](crate::docs::jobs#repairing-a-run) first. Call this method automatically only for a job with
+    /// `run_transaction`, and not if its status shows [`committed_early`](crate::job::JobStatus::committed_early).
     ///
     /// If the job has periods, the current period becomes due, even if it is not the one that you had in mind. To
     /// retry a particular period, name it with [`for_period`](Self::for_period). The period runs only if the job is
@@ -31,7 +35,12 @@ impl SingletonJob {
     /// # use diesel::MysqlConnection;
     /// # use diesel_named_lock::job::{JobError, SingletonJob};
     /// fn retry(conn: &mut MysqlConnection, order: u64) -> Result<(), JobError> {
-    ///     match SingletonJob::new("shop:refunds")?.once_for(order).make_due(conn) {
+    ///     let job = SingletonJob::new("shop:refunds")?.once_for(order); // runs with `run_transaction`
+    ///     if job.status(conn)?.is_some_and(|status| status.committed_early) {
+    ///         println!("order {order} needs a check of its data");
+    ///         return Ok(());
+    ///     }
+    ///     match job.make_due(conn) {
     ///         Ok(made_due) => println!("order {order} is {made_due}"),
     ///         Err(JobError::AlreadySucceeded { .. }) => println!("order {order} is already refunded"),
     ///         Err(error) => return Err(error),

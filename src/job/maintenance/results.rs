@@ -21,7 +21,7 @@ pub struct MadeDue {
     /// The period that is due, if the job has periods.
     pub period: Option<Range<SystemTime>>,
     /// The time by which the job must be called, according to the server's clock, if the job has periods. A later call
-    /// counts for the next period, so the work of `period` then needs a [backfill](crate::docs::jobs#backfills).
+    /// counts for the next period.
     pub call_before: Option<SystemTime>,
 }
 
@@ -34,7 +34,7 @@ impl fmt::Display for MadeDue {
         let (Some(period), Some(deadline)) = (&self.period, self.call_before) else { return Ok(()) };
         write!(
             f,
-            " for period {}; call it before {}, by the server's clock, or that period will need a backfill",
+            " for period {}; call it before {}, by the server's clock, or that period won't run",
             format_time(period.start),
             format_time(deadline)
         )

@@ -3,7 +3,7 @@
 
 use std::{fmt, ops::Range, time::SystemTime};
 
-use diesel_named_lock::LockName;
+use diesel_named_lock::{LockName, cli_support::Guide};
 
 use super::format_time;
 use crate::output::monitoring_line;
@@ -28,25 +28,28 @@ impl Work {
         Self { job: job.clone(), unit }
     }
 
-    /// Returns the risk and the advice for a command that has succeeded, but whose success may be missing from the
-    /// ledger.
+    /// Returns the risk and the advice for a command that has exited with 0, but whose success may be missing from the
+    /// ledger. If the lock was lost, the command may have exited only because it was told to stop.
     pub fn record_success(&self) -> String {
-        format!("the job may run again; to prevent that, use {}", self.commands(&["mark-done"]))
+        let mark_done = self.commands(&["mark-done"]);
+        format!("the job may run again; check the data, and only if its work is complete, use {mark_done}")
     }
 
-    /// Describes a run that has used the last attempt, and says how to get new attempts.
+    /// Describes a run that has used the last attempt, and says how to settle it. A command that has failed or was killed
+    /// may have done any part of its work.
     pub fn given_up(&self, attempts: u64) -> String {
-        let make_due = self.commands(&["make-due"]);
-        format!("{self} was given up after attempt {attempts} (--max-attempts); fix the cause, then use {make_due}")
+        let advice = self.check_the_data();
+        format!("{self} was given up after attempt {attempts} (--max-attempts), but its work may be done; {advice}")
     }
 
     /// Describes a run that has committed a part of its work, and says how to settle it.
     pub fn partly_committed(&self) -> String {
-        format!(
-            "{self} was given up, with its work perhaps partly committed; check the data, then use {}; see \
-             docs/jobs.md#a-partly-committed-run in diesel-named-lock",
-            self.commands(&["make-due", "mark-done"])
-        )
+        format!("{self} was given up, with its work perhaps partly committed; {}", self.check_the_data())
+    }
+
+    fn check_the_data(&self) -> String {
+        let commands = self.commands(&["mark-done", "make-due"]);
+        format!("check the data, then use {commands}; see {}", Guide("jobs.md#repairing-a-run"))
     }
 
     /// Says why `make-due` has refused this work. This is the only advice that may name `--repeat`, because after a
