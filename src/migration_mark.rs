@@ -23,10 +23,10 @@ use diesel::{
 };
 use sha2::{Digest, Sha256};
 
-use crate::timestamp::format_time;
+use crate::{guide::Guide, timestamp::format_time};
 
 pub(crate) const TABLE: &str = "__diesel_schema_migrations";
-pub(crate) const REPAIR_GUIDE: &str = "docs/migrations.md#repairing-a-failed-migration in diesel-named-lock";
+pub(crate) const REPAIR_GUIDE: Guide = Guide("migrations.md#repairing-a-failed-migration");
 const MARK_PREFIX: &str = "zz-unfinished-";
 const WITNESS_PREFIX: &str = "zz-uncommitted-";
 /// The number of characters that the longest row leaves for the version, in Diesel's column of 50 characters.
