@@ -84,7 +84,7 @@ names_the_feature_mariadb() {
 }
 
 # Compiles the examples in tests/compat/hints, which must fail. Each error must include the hint on the example's first
-# line.
+# line, either in a note or in a comment of the crate that the compiler quotes.
 check_hints() {
     local file errors hints=$target/hints/package
     rm -rf "$hints" && mkdir -p "$hints" && cp -R Cargo.lock tests/compat/hints/* "$hints" &&
@@ -93,7 +93,7 @@ check_hints() {
         errors=$(cargo check --manifest-path "$hints/Cargo.toml" --target-dir "$target/hints" --example "$(basename "$file" .rs)" 2>&1)
         echo "$errors"
         awk -v hint="$(sed -n '1s|^//! ||p' "$file")" '
-            /^error\[/ { errors++ } /(help|note): / && index($0, hint) { hints++ }
+            /^error(\[|: future)/ { errors++ } /(help|note): |, \/\/ / && index($0, hint) { hints++ }
             END { exit !(errors && hints == errors) }' <<<"$errors" || return
     done
 }

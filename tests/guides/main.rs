@@ -6,6 +6,7 @@ mod copied;
 mod jobs;
 mod leader;
 mod leaks;
+mod local_sale;
 mod migrations;
 mod nonblocking;
 mod proxies;

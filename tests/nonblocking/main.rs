@@ -22,6 +22,7 @@ mod first_poll;
 mod guards;
 mod ignored_deadlocks;
 mod interrupted;
+mod local;
 mod logging;
 mod mobc;
 mod nested_errors;

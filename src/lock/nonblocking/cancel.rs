@@ -86,20 +86,20 @@ where
     }
 }
 
-/// A value that owns or borrows an async connection, and gives a section access to it.
-pub(crate) trait AsyncAccess: Access<Target: AnyConnection> + Send + Sized {
+/// A value that owns or borrows an async connection, and gives a section access to it. The value need not be `Send`.
+pub(crate) trait LocalAccess: Access<Target: AnyConnection> + Sized {
     /// Disposes of a connection that has been closed. Does nothing for a borrowed connection. If `keeps_pool_slot` is
     /// true, an owned connection keeps its place in the pool until the server has had time to notice the close.
     fn discard(self, _keeps_pool_slot: bool) {}
 }
 
-impl<C: AnyConnection> AsyncAccess for &mut C {}
+impl<C: AnyConnection> LocalAccess for &mut C {}
 
-impl<O: Send + ?Sized, C: AnyConnection, G: FnMut(&mut O) -> &mut C + Send> AsyncAccess for Within<'_, O, G> {}
+impl<O: ?Sized, C: AnyConnection, G: FnMut(&mut O) -> &mut C> LocalAccess for Within<'_, O, G> {}
 
-impl<P: AsyncAccess> AsyncAccess for Reborrowed<'_, P> {}
+impl<P: LocalAccess> LocalAccess for Reborrowed<'_, P> {}
 
-impl<C: AnyOwnedConnection> AsyncAccess for Owned<C> {
+impl<C: AnyOwnedConnection> LocalAccess for Owned<C> {
     fn discard(self, keeps_pool_slot: bool) {
         // Catch a panic of `close`, because some pools panic if a connection is dropped outside a runtime.
         let conn = scopeguard::guard(self.0, |conn| drop(catch_unwind(AssertUnwindSafe(|| C::CLOSE(conn)))));
@@ -111,6 +111,11 @@ impl<C: AnyOwnedConnection> AsyncAccess for Owned<C> {
         }
     }
 }
+
+/// A [`LocalAccess`] for a section whose future must be `Send`.
+pub(crate) trait AsyncAccess: LocalAccess + Send {}
+
+impl<P: LocalAccess + Send> AsyncAccess for P {}
 
 /// Marks the connection as broken, and closes it by calling `disconnect`. The server notices the close when the running
 /// statement ends, or within a second if that statement is waiting for a lock.
@@ -134,7 +139,7 @@ fn mark_and_close<H: Handle>(conn: &mut H, disconnect: fn(&mut H)) {
 ///
 /// The connection can't be reused in that case. `Drop` can't await an outstanding response, and the next statement
 /// would mistake that response for its own.
-pub(crate) struct CloseOnDrop<P: AsyncAccess> {
+pub(crate) struct CloseOnDrop<P: LocalAccess> {
     /// The connection, or `None` once `disarm` has taken it.
     conn: Option<Closable<P>>,
     tracker: LockTracker,
@@ -145,7 +150,7 @@ pub(crate) struct CloseOnDrop<P: AsyncAccess> {
     closing: Option<Arc<ClosingSessions>>,
 }
 
-impl<P: AsyncAccess> CloseOnDrop<P> {
+impl<P: LocalAccess> CloseOnDrop<P> {
     pub(crate) fn new(conn: Closable<P>, tracker: LockTracker) -> Self {
         Self { conn: Some(conn), tracker, runtime: runtime::Handle::try_current().ok(), closing: None }
     }
@@ -177,7 +182,7 @@ impl<P: AsyncAccess> CloseOnDrop<P> {
 
 const ARMED: &str = "armed until it is disarmed, which consumes it";
 
-impl<P: AsyncAccess> Drop for CloseOnDrop<P> {
+impl<P: LocalAccess> Drop for CloseOnDrop<P> {
     fn drop(&mut self) {
         if let Some(mut conn) = self.conn.take() {
             // Enter the runtime, because dropping the connection may make its pool open a replacement.

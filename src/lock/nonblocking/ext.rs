@@ -74,8 +74,8 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     where
         T: Send + 'a,
         E: From<NamedLockError> + Send + 'a,
-        for<'r> F:
-            AsyncFnOnce(&'r mut Self) -> Result<T, E> + AsyncWork<&'r mut Self, Result<T, E>, Future: Send> + Send + 'a,
+        for<'r> F: AsyncFnOnce(&'r mut Self) -> Result<T, E>,
+        for<'r> F: AsyncWork<&'r mut Self, Result<T, E>, Future: Send> + Send + 'a, // Or use `run_within_local`.
         'a: 'c,
     {
         let lock = NamedLock::new(name).map(|lock| lock.timeout(timeout));
@@ -95,8 +95,8 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     where
         T: Send + 'a,
         E: From<NamedLockError> + Send + 'a,
-        for<'r> F:
-            AsyncFnOnce(&'r mut Self) -> Result<T, E> + AsyncWork<&'r mut Self, Result<T, E>, Future: Send> + Send + 'a,
+        for<'r> F: AsyncFnOnce(&'r mut Self) -> Result<T, E>,
+        for<'r> F: AsyncWork<&'r mut Self, Result<T, E>, Future: Send> + Send + 'a, // Or use `run_within_local`.
         'a: 'c,
     {
         let lock = NamedLock::new(name);
@@ -126,8 +126,8 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     where
         T: Send + 'a,
         E: From<NamedLockError> + From<diesel::result::Error> + Send + 'a,
-        for<'r> F:
-            AsyncFnOnce(&'r mut Self) -> Result<T, E> + AsyncWork<&'r mut Self, Result<T, E>, Future: Send> + Send + 'a,
+        for<'r> F: AsyncFnOnce(&'r mut Self) -> Result<T, E>,
+        for<'r> F: AsyncWork<&'r mut Self, Result<T, E>, Future: Send> + Send + 'a, // Or use `run_within_local`.
         'a: 'c,
     {
         let lock = NamedLock::new(name).map(|lock| lock.timeout(timeout));

@@ -11,6 +11,10 @@
 //! * If the future of a section is dropped, the connection is closed, which makes the server free the locks (see
 //!   `cancel`). A session that is waiting for a lock outlives its closed connection by up to a second. The module
 //!   `closing` therefore limits how many such sessions a pool can leave behind.
+//!
+//! The `Send` bounds of closures, here and in `ext`, end with a comment that names `run_within_local`. That comment is
+//! for users, because the compiler quotes the line of a bound that fails. `#[diagnostic::on_unimplemented]` can't add a
+//! note to the error for a future that is not `Send`.
 
 pub(crate) mod cancel;
 pub(crate) mod closing;
@@ -166,8 +170,8 @@ impl NamedLock {
         C: AnyConnection,
         T: Send + 'a,
         E: From<NamedLockError> + Send + 'a,
-        for<'r> F:
-            AsyncFnOnce(&'r mut C) -> Result<T, E> + AsyncWork<&'r mut C, Result<T, E>, Future: Send> + Send + 'a,
+        for<'r> F: AsyncFnOnce(&'r mut C) -> Result<T, E>,
+        for<'r> F: AsyncWork<&'r mut C, Result<T, E>, Future: Send> + Send + 'a, // Or use `run_within_local`.
         'a: 'c,
     {
         let lock = self.clone();
@@ -184,7 +188,7 @@ impl NamedLock {
     /// `work` receives `outer` instead of the connection.
     ///
     /// See the blocking [`NamedLock::run_within`](crate::NamedLock::run_within) for the requirements on
-    /// `to_connection`.
+    /// `to_connection`. If `work` is not `Send`, use [`run_within_local`](Self::run_within_local).
     ///
     /// ```no_run
     /// # use diesel::QueryResult;
@@ -215,8 +219,8 @@ impl NamedLock {
         T: Send + 'a,
         E: From<NamedLockError> + Send + 'a,
         G: FnMut(&mut O) -> &mut C + Send,
-        for<'r> F:
-            AsyncFnOnce(&'r mut O) -> Result<T, E> + AsyncWork<&'r mut O, Result<T, E>, Future: Send> + Send + 'a,
+        for<'r> F: AsyncFnOnce(&'r mut O) -> Result<T, E>,
+        for<'r> F: AsyncWork<&'r mut O, Result<T, E>, Future: Send> + Send + 'a, // Or use `run_within_local`.
         'a: 'o,
     {
         let lock = self.clone();
@@ -224,6 +228,52 @@ impl NamedLock {
             let (names, request) = lock.into_request()?;
             match section::begin(Within { outer, to_connection }, names, request).await {
                 Ok(active) => active.run(work, Result::is_ok).await.into_result(),
+                Err(failure) => Err(failure.with_holder().await.into_parts().1.into()),
+            }
+        }
+    }
+
+    /// Runs a section like [`run_within`](Self::run_within), but nothing has to be `Send`: neither `outer`, nor `work`,
+    /// nor its future, value or error. The returned future is not `Send` either, so you can't pass it to
+    /// `tokio::spawn`.
+    ///
+    /// Use this method to call a trait that has `#[async_trait(?Send)]`, for example. If you have only a connection,
+    /// pass `|conn| conn` as `to_connection`. [The guide](crate::docs::nonblocking#closures-that-are-not-send) shows
+    /// how to run a transaction in `work`.
+    ///
+    /// ```no_run
+    /// # use std::rc::Rc;
+    /// # use diesel::QueryResult;
+    /// # use diesel_async::AsyncMysqlConnection;
+    /// # use diesel_named_lock::nonblocking::NamedLock;
+    /// # async fn order(_: &mut AsyncMysqlConnection, _: Rc<str>) -> QueryResult<usize> { todo!() }
+    /// async fn restock(conn: &mut AsyncMysqlConnection, item: Rc<str>) -> QueryResult<usize> {
+    ///     let lock = NamedLock::new("shop:stock")?;
+    ///     lock.run_within_local(conn, |conn| conn, async |conn| order(conn, item).await).await
+    /// }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as [`run`](Self::run).
+    pub fn run_within_local<'o, O, C, T, E, G, F>(
+        &self,
+        outer: &'o mut O,
+        to_connection: G,
+        work: F,
+    ) -> impl Future<Output = Result<T, E>> + use<'o, O, C, T, E, G, F>
+    where
+        O: ?Sized,
+        C: AnyConnection,
+        E: From<NamedLockError>,
+        G: FnMut(&mut O) -> &mut C,
+        F: AsyncFnOnce(&mut O) -> Result<T, E>,
+    {
+        let lock = self.clone();
+        async move {
+            let (names, request) = lock.into_request()?;
+            match section::begin(Within { outer, to_connection }, names, request).await {
+                Ok(active) => active.run_local(work, Result::is_ok).await.into_result(),
                 Err(failure) => Err(failure.with_holder().await.into_parts().1.into()),
             }
         }
@@ -244,8 +294,8 @@ impl NamedLock {
         C: AnyConnection,
         T: Send + 'a,
         E: From<NamedLockError> + Send + 'a,
-        for<'r> F:
-            AsyncFnOnce(&'r mut C) -> Result<T, E> + AsyncWork<&'r mut C, Result<T, E>, Future: Send> + Send + 'a,
+        for<'r> F: AsyncFnOnce(&'r mut C) -> Result<T, E>,
+        for<'r> F: AsyncWork<&'r mut C, Result<T, E>, Future: Send> + Send + 'a, // Or use `run_within_local`.
         'a: 'c,
     {
         let lock = self.clone().no_wait();
@@ -284,8 +334,8 @@ impl NamedLock {
         C: AnyConnection,
         T: Send + 'a,
         E: From<NamedLockError> + From<diesel::result::Error> + Send + 'a,
-        for<'r> F:
-            AsyncFnOnce(&'r mut C) -> Result<T, E> + AsyncWork<&'r mut C, Result<T, E>, Future: Send> + Send + 'a,
+        for<'r> F: AsyncFnOnce(&'r mut C) -> Result<T, E>,
+        for<'r> F: AsyncWork<&'r mut C, Result<T, E>, Future: Send> + Send + 'a, // Or use `run_within_local`.
         'a: 'c,
     {
         let name = self.names()[0].clone();
@@ -311,7 +361,8 @@ impl NamedLock {
     where
         C: AnyConnection,
         T: Send + 'a,
-        for<'r> F: AsyncFnOnce(&'r mut C) -> T + AsyncWork<&'r mut C, T, Future: Send> + Send + 'a,
+        for<'r> F: AsyncFnOnce(&'r mut C) -> T,
+        for<'r> F: AsyncWork<&'r mut C, T, Future: Send> + Send + 'a, // Or use `run_within_local`.
         'a: 'c,
     {
         let lock = self.clone();

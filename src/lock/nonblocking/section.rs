@@ -9,8 +9,8 @@ use std::{
 };
 
 use super::{
-    cancel::{AnyOwnedConnection, AsyncAccess, CloseOnDrop, disarm_poison, poison_on_drop},
-    work::{AsyncWork, catch_panic},
+    cancel::{AnyOwnedConnection, AsyncAccess, CloseOnDrop, LocalAccess, disarm_poison, poison_on_drop},
+    work::{AsyncWork, catch_panic, catch_panic_local},
 };
 #[cfg(feature = "job")]
 use crate::driver::access::Reborrowed;
@@ -31,7 +31,7 @@ use crate::{
 
 /// A section that holds its locks, on a connection that it borrows or owns. The caller must end the section explicitly,
 /// for example with `finish`. Dropping an `ActiveSection` closes its connection.
-pub(crate) struct ActiveSection<P: AsyncAccess> {
+pub(crate) struct ActiveSection<P: LocalAccess> {
     armed: CloseOnDrop<P>,
     waited: Duration,
     granted: Instant,
@@ -49,7 +49,7 @@ pub(crate) struct Finished<P, T> {
 
 /// The error of a failed attempt to acquire the locks, together with the connection. Dropping this value closes the
 /// connection, so take the connection out with `into_parts`.
-pub(crate) struct AcquireFailure<P: AsyncAccess> {
+pub(crate) struct AcquireFailure<P: LocalAccess> {
     armed: CloseOnDrop<P>,
     error: NamedLockError,
     is_broken: bool,
@@ -57,7 +57,7 @@ pub(crate) struct AcquireFailure<P: AsyncAccess> {
 
 /// Acquires the locks and starts a section.
 #[allow(clippy::result_large_err, reason = "`Ok` holds the connection too, so a box would save little")]
-pub(crate) async fn begin<P: AsyncAccess>(
+pub(crate) async fn begin<P: LocalAccess>(
     conn: P,
     names: Names,
     request: Request,
@@ -67,7 +67,7 @@ pub(crate) async fn begin<P: AsyncAccess>(
 
 /// Acquires the locks like `begin`, on a connection that the caller has already wrapped in a `CloseOnDrop`.
 #[allow(clippy::result_large_err, reason = "`Ok` holds the connection too, so a box would save little")]
-pub(crate) async fn begin_on<P: AsyncAccess>(
+pub(crate) async fn begin_on<P: LocalAccess>(
     mut armed: CloseOnDrop<P>,
     request: Request,
 ) -> Result<ActiveSection<P>, AcquireFailure<P>> {
@@ -83,7 +83,7 @@ pub(crate) async fn begin_on<P: AsyncAccess>(
     Ok(ActiveSection::resume(armed, waited))
 }
 
-impl<P: AsyncAccess> AcquireFailure<P> {
+impl<P: LocalAccess> AcquireFailure<P> {
     /// Returns whether the connection is at fault and was discarded, so that a pool should try another one.
     pub(crate) fn is_broken(&self) -> bool {
         self.is_broken
@@ -104,13 +104,31 @@ impl<P: AsyncAccess> AcquireFailure<P> {
     }
 }
 
-impl<P: AsyncAccess> ActiveSection<P> {
+/// The body of `run` and `run_local`, which differ only in whether the boxed future `$call` is `Send`. A function can't
+/// take that future as an argument, because the future borrows the section that the function would consume.
+macro_rules! call_and_finish {
+    ($active:ident, $call:expr, $is_error_returned:ident) => {{
+        let outcome = $active.idle_scope().run(pin!($call)).await;
+        $active.is_error_returned = outcome.as_ref().is_ok_and($is_error_returned);
+        $active.armed.parts().1.note_failure(!$active.is_error_returned);
+        match outcome {
+            Ok(value) => $active.finish(value).await.section,
+            Err(panic) => {
+                $active.finish(()).await;
+                resume_unwind(panic)
+            }
+        }
+    }};
+}
+
+impl<P: LocalAccess> ActiveSection<P> {
     /// Runs the application's closure, and keeps the locks. Returns the closure's panic as an error.
     pub(crate) fn call<'a, F, Work>(
         &'a mut self,
         work: F,
     ) -> impl Future<Output = Result<Work::Output, Box<dyn Any + Send>>>
     where
+        P: AsyncAccess,
         F: FnOnce(&'a mut P::Outer) -> Work + Send + 'a,
         Work: Future + Send + 'a,
     {
@@ -122,19 +140,28 @@ impl<P: AsyncAccess> ActiveSection<P> {
     /// Given the value of `work`, `is_error_returned` tells whether the caller will receive the section's error.
     pub(crate) async fn run<T, F>(mut self, work: F, is_error_returned: fn(&T) -> bool) -> Section<T>
     where
+        P: AsyncAccess,
         T: Send,
         for<'r> F: AsyncFnOnce(&'r mut P::Outer) -> T + AsyncWork<&'r mut P::Outer, T, Future: Send> + Send,
     {
-        let outcome = self.idle_scope().run(pin!(self.call(work))).await;
-        self.is_error_returned = outcome.as_ref().is_ok_and(is_error_returned);
-        self.armed.parts().1.note_failure(!self.is_error_returned);
-        match outcome {
-            Ok(value) => self.finish(value).await.section,
-            Err(panic) => {
-                self.finish(()).await;
-                resume_unwind(panic)
-            }
-        }
+        call_and_finish!(self, self.call(work), is_error_returned)
+    }
+
+    /// Like [`call`](Self::call), for a closure that need not be `Send`.
+    fn call_local<'a, T>(
+        &'a mut self,
+        work: impl AsyncFnOnce(&mut P::Outer) -> T + 'a,
+    ) -> impl Future<Output = Result<T, Box<dyn Any + Send>>> {
+        catch_panic_local(async { nesting::poll(pin!(work(self.armed.parts().0.conn.outer()))).await })
+    }
+
+    /// Like [`run`](Self::run), for a closure that need not be `Send`.
+    pub(crate) async fn run_local<T>(
+        mut self,
+        work: impl AsyncFnOnce(&mut P::Outer) -> T,
+        is_error_returned: fn(&T) -> bool,
+    ) -> Section<T> {
+        call_and_finish!(self, self.call_local(work), is_error_returned)
     }
 
     /// Returns a nested section, without sending a query. Like a re-entrant section, the nested section uses this

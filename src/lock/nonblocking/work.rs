@@ -35,7 +35,19 @@ where
 pub(crate) fn catch_panic<'a, T>(
     future: impl Future<Output = T> + Send + 'a,
 ) -> impl Future<Output = Result<T, Box<dyn Any + Send>>> {
-    let mut future: Pin<Box<dyn Future<Output = T> + Send + 'a>> = Box::pin(future);
+    catch_boxed::<dyn Future<Output = T> + Send + 'a>(Box::pin(future))
+}
+
+/// Like [`catch_panic`], for a future that need not be `Send`.
+pub(crate) fn catch_panic_local<'a, T>(
+    future: impl Future<Output = T> + 'a,
+) -> impl Future<Output = Result<T, Box<dyn Any + Send>>> {
+    catch_boxed::<dyn Future<Output = T> + 'a>(Box::pin(future))
+}
+
+fn catch_boxed<F: Future + ?Sized>(
+    mut future: Pin<Box<F>>,
+) -> impl Future<Output = Result<F::Output, Box<dyn Any + Send>>> {
     poll_fn(move |cx| match catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(cx))) {
         Ok(poll) => poll.map(Ok),
         Err(panic) => Poll::Ready(Err(panic)),

@@ -107,6 +107,28 @@ pub mod leader {
 
     include!("leader.rs");
 }
+pub mod local_sale {
+    use std::pin::Pin;
+
+    use diesel_async::{RunQueryDsl, SimpleAsyncConnection};
+
+    diesel::table! { stock (amount) { amount -> Integer } }
+
+    /// Has the return type of a method with `#[async_trait(?Send)]`. The test decides through the table `sales` whether
+    /// the second write succeeds, fails or waits.
+    fn sell_if_in_stock(shop: &mut Shop) -> Pin<Box<dyn Future<Output = QueryResult<bool>> + '_>> {
+        Box::pin(async {
+            let amount: i32 = stock::table.first::<(i32,)>(&mut shop.conn).await?.0;
+            if amount > 0 {
+                shop.conn.batch_execute(&format!("UPDATE stock SET amount = {}", amount - 1)).await?;
+                shop.conn.batch_execute(&format!("INSERT INTO sales VALUES ({amount})")).await?;
+            }
+            Ok(amount > 0)
+        })
+    }
+
+    include!("local_sale.rs");
+}
 pub mod name_from_read {
     fn pay_from_balance(conn: &mut MysqlConnection, order: i32) -> QueryResult<()> {
         diesel::sql_query(format!("UPDATE orders SET paid = TRUE WHERE id = {order}")).execute(conn).map(drop)
@@ -245,6 +267,7 @@ fn each_copied_recipe_appears_verbatim_in_its_guide() {
         ("handler", "docs/async.md"),
         ("interest", "docs/jobs.md"),
         ("leader", "docs/leader-election.md"),
+        ("local_sale", "docs/async.md"),
         ("name_from_read", "docs/transactions.md"),
         ("nightly", "docs/jobs.md"),
         ("no_statement_cache", "docs/transactions.md"),
