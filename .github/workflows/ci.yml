@@ -25,18 +25,26 @@ jobs:
       - run: tests/run
       - run: cargo test --package diesel-named-lock --package test-server --all-features --lib --bins
       - run: cargo test --package diesel-named-lock --package test-server --all-features --doc
+      - run: >-
+          cargo test --package diesel-named-lock --package test-server --all-features
+          --test architecture --test documentation
 
   lints:
     runs-on: ubuntu-latest
     timeout-minutes: 30
     # Each new Rust adds lints, which would fail this job without any change here.
     container: rust:1.100-bookworm
+    env:
+      RUSTDOCFLAGS: -D warnings
     steps:
       - uses: actions/checkout@v6
       - run: bash -ec '. tests/setup.sh; need_client_library'
       - run: rustup component add clippy rustfmt
       - run: cargo fmt --all --check
       - run: cargo clippy --workspace --all-targets --all-features -- -D warnings
+      - run: cargo doc --workspace --no-deps --all-features
+      # A link to an item of an optional feature breaks only if that feature is off.
+      - run: cargo doc --no-deps
 
   newest-servers:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
@@ -75,3 +83,20 @@ jobs:
       # Without the option, Cargo would hold back whatever needs a newer Rust than `rust-version`.
       - run: cargo update --ignore-rust-version
       - run: cargo check --lib --features bb8,deadpool,mariadb,migrations,quorum
+
+  # A cancelled section closes its socket through undocumented behaviour of mysql_async (see src/driver/close.rs), which
+  # a new release can change without breaking the build.
+  newest-cancellation:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-latest
+    timeout-minutes: 60
+    container:
+      image: rust:bookworm
+      options: --init
+    steps:
+      - uses: actions/checkout@v6
+      - run: bash -ec '. tests/setup.sh; need_client_library; need_mariadb; need_mariadb_extras'
+      - run: cargo update --ignore-rust-version
+      - run: >-
+          cargo test --package diesel-named-lock --package test-server --all-features --no-fail-fast
+          --test nonblocking --test pool --test recovery -- cancel drop
