@@ -21,7 +21,8 @@ use testkit::{
 };
 
 use crate::copied::{
-    billing::bill, bounded_run::run_for_at_most, front_page, interest, nightly, startup::every_few_minutes,
+    billing::bill, bounded_run::run_for_at_most, front_page, interest, nightly, paced_keys::send_next,
+    startup::every_few_minutes,
 };
 
 const MIDNIGHT: u32 = 1_900_022_400;
@@ -81,6 +82,31 @@ fn at_most_every_limits_failed_runs_only_with_a_retry_option() {
     let jobs = [job("default"), job("backoff").retry_backoff(HOUR, HOUR), job("once").max_attempts(1)];
     let fail = |_: &mut _| Err::<(), _>(anyhow::anyhow!("the disk is full"));
     assert_eq!(jobs.map(|job| (0..5).filter(|_| job.run(&mut conn, fail).is_err()).count()), [5, 1, 1]);
+}
+
+#[test]
+fn a_second_job_paces_the_keys_and_stores_each_once_despite_failures_kills_and_concurrent_callers() {
+    const KEYS: [&str; 4] = ["a", "b", "c", "d"];
+    let database = database();
+    let mut conn = database.connect();
+    conn.run_pending_migrations_locked(MIGRATIONS, AMPLE_TIME).unwrap();
+    conn.batch_execute("CREATE TABLE sent (id SERIAL, mail CHAR); CREATE TABLE faults (kills INT)").unwrap();
+    for hour in 0..5 {
+        let call = || {
+            let mut host = database.connect();
+            host.batch_execute(&format!("SET timestamp = {}", MIDNIGHT + hour * 3600)).unwrap();
+            send_next(&mut host, &KEYS)
+        };
+        if hour < 2 {
+            conn.batch_execute(&format!("INSERT INTO faults VALUES ({hour})")).unwrap();
+            call().unwrap_err();
+            ["shop:mail", "shop:mail:pace"].into_iter().for_each(assert_free_soon);
+            conn.batch_execute("DELETE FROM faults").unwrap();
+        }
+        thread::scope(|scope| drop([(); 3].map(|()| scope.spawn(|| drop(call().unwrap())))));
+        let sent = diesel::dsl::sql::<diesel::sql_types::Text>("SELECT mail FROM sent ORDER BY id");
+        assert_eq!(sent.load::<String>(&mut conn).unwrap(), KEYS[..KEYS.len().min(hour as usize + 1)]);
+    }
 }
 
 #[test]

@@ -138,6 +138,23 @@ pub mod name_from_read {
 }
 pub mod nightly;
 pub mod no_statement_cache;
+pub mod paced_keys {
+    /// Stores the key. A row in the table `faults` makes this call fail afterwards, or kill its session.
+    fn send(conn: &mut MysqlConnection, key: &str) -> QueryResult<()> {
+        use diesel::connection::SimpleConnection;
+        use testkit::common::{id, kill, number};
+
+        conn.batch_execute(&format!("INSERT INTO sent (mail) VALUES ('{key}')"))?;
+        match number(conn, "SELECT MAX(kills) AS number FROM faults") {
+            None => return Ok(()),
+            Some(0) => {}
+            Some(_) => kill(id(conn)),
+        }
+        Err(diesel::result::Error::NotFound)
+    }
+
+    include!("paced_keys.rs");
+}
 pub mod payment;
 pub mod rebuild {
     use std::time::Duration;
@@ -272,6 +289,7 @@ fn each_copied_recipe_appears_verbatim_in_its_guide() {
         ("nightly", "docs/jobs.md"),
         ("no_statement_cache", "docs/transactions.md"),
         ("no_wait", "src/lock/mod.rs"),
+        ("paced_keys", "CHANGELOG.md"),
         ("payment", "docs/async.md"),
         ("rebuild", "docs/guards.md"),
         ("retry", "docs/timeouts.md"),
@@ -286,6 +304,9 @@ fn each_copied_recipe_appears_verbatim_in_its_guide() {
             text = text.replace("//! ", "").replace("//!", "").replace("    /// ", "");
             // In the documentation of a top-level item, the comment markers are not indented.
             text = text.replace("\n/// ", "\n").replace("\n///", "\n");
+        } else if page == "CHANGELOG.md" {
+            // The code belongs to an item of a list.
+            text = text.replace("\n  ", "\n");
         }
         assert!(text.contains(&read(&format!("tests/guides/copied/{recipe}.rs"))), "{recipe} is not in {page}");
     }
