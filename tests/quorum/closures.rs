@@ -136,6 +136,7 @@ async fn check_async(table: &Table, url: &str) {
         lock,
         run(conn, async |_| work()).await,
         run_within(conn, |conn| conn, async |_| work()).await,
+        run_within_local(conn, |conn| conn, async |_| work()).await,
         try_run(conn, async |_| work()).await,
         run_transaction(conn, async |_| work()).await,
         section(conn, async |_| work()).await,
