@@ -25,6 +25,7 @@ check() {
     step "doc tests" cargo test "${packages[@]}" --doc --all-features
     [ -n "$all_checks$ci" ] || return 0
     step "the tests with the default features" cargo clippy --all-targets -- -D warnings
+    step "documentation with the default features" env RUSTDOCFLAGS="-D warnings" cargo doc --no-deps
     check_features async cli
     step "the package compiles" package_compiles
     step "hints: formatting" cargo fmt --manifest-path tests/compat/hints/Cargo.toml --check

@@ -8,7 +8,7 @@ const DOCS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs");
 /// section.
 #[track_caller]
 fn section_named_by(message: &str) -> String {
-    let link = message.split_whitespace().find_map(|word| word.strip_prefix("docs/")?.split_once('#'));
+    let link = message.split_whitespace().find_map(|word| word.split_once("docs/")?.1.split_once('#'));
     let (page, anchor) = link.unwrap_or_else(|| panic!("the message names no section: {message}"));
     let text = fs::read_to_string(format!("{DOCS}/{page}")).expect(page);
     let mut sections = text.split("\n##").filter_map(|section| section.trim_start_matches(['#', ' ']).split_once('\n'));
