@@ -36,7 +36,8 @@ solo_suite=timeouts
 ci_release_tests=(
     "behaviour facts:: waiting:: interrupted:: names:: several:: session_settings:: errors::"
     "cli outages:: authentication:: challenges:: piles::waiting_runs_keep" "fence tokens:: checks::"
-    "job keys:: periods:: maintenance:: other_engines::" "leadership terms::" "migration own_tables:: upgrade:: restored:: marks:: no_repair::"
+    "job keys:: periods:: maintenance:: other_engines::" "leadership terms::"
+    "migration own_tables:: upgrade:: restored:: marks:: no_repair:: locks::the_guides_query"
     "operator listing:: report:: privileges::" "permits holders:: shared::" "quorum costs::"
     "timeouts timeout"
 )
