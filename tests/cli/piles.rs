@@ -11,9 +11,10 @@ use testkit::{
     common::{AMPLE_TIME, LONG_PATIENCE, get_lock, wait_at_most, wait_for_some, wait_until},
     manual::assert_short,
     program::Program,
+    proxy::Proxy,
 };
 
-use crate::{fixture::*, site::*};
+use crate::{fixture::*, login::url_of, site::*};
 
 /// If each lock's first waiter kept a connection too, these runs would use up all connections.
 #[test]
@@ -52,12 +53,20 @@ fn every_kind_of_run_waits_without_a_connection_and_names_the_holder_once() {
     ];
     site.hold("e:shared#64");
     // The pauses of a run grow with its wait, so start all runs together, and don't wait for many polls.
-    let runs = kinds.map(|(lock, arguments)| {
+    let proxies = kinds.map(|_| Proxy::to(&site.server));
+    let runs = kinds.iter().zip(&proxies).map(|((lock, arguments), proxy)| {
         site.hold(lock);
+        site.url = url_of("app:old", proxy.url());
         site.start(&format!("{arguments} echo ran"))
     });
+    let runs: Vec<_> = runs.collect();
     runs.iter().for_each(|run| run.stderr.wait_for("held by"));
-    site.wait_for_logins(2);
+    // A run has finished a poll once its next one arrives, so each run gets a second chance to name the holder.
+    let polls = || proxies.each_ref().map(Proxy::connections);
+    let before = polls();
+    wait_at_most(LONG_PATIENCE, "two more polls of each run", || {
+        polls().into_iter().zip(before).all(|(now, before)| now >= before + 2)
+    });
     wait_until("all runs to be disconnected", || site.sessions("TRUE") == 0);
     let holder = format!("held by connection {}", testkit::common::id(&mut site.root));
     site.root.batch_execute("DO RELEASE_ALL_LOCKS()").unwrap();

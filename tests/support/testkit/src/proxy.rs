@@ -88,6 +88,11 @@ impl Proxy {
         &self.url
     }
 
+    /// Returns how many connections the proxy has forwarded since it last closed or reset them all.
+    pub fn connections(&self) -> usize {
+        lock(&self.shared.links).len()
+    }
+
     /// Sends new connections to `server`. Existing connections are not affected.
     pub fn redirect_to(&self, server: &Server) {
         *lock(&self.shared.upstream) = address(server);
