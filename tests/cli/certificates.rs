@@ -6,12 +6,12 @@ use diesel::{connection::SimpleConnection, prelude::*, sql_types::Text};
 use tempfile::TempDir;
 use test_server::{Product, Server};
 use testkit::{
-    common::{server, skip},
+    common::{server, skip, wait_until},
     program::{Finished, Program},
     proxy::Proxy,
 };
 
-use crate::{fixture::*, login::url_of, site::Site};
+use crate::{fixture::*, login::url_of, site::Site, top::Top};
 
 /// A script that creates the test certificates. None of them matches the server's host name. The script follows
 /// MariaDB's manual to create the X.509 version 1 certificate.
@@ -59,10 +59,21 @@ impl TlsServer {
         self.finish(tool_at(&url, &["run", "--defaults-file=my.cnf", "x", "true"]), options)
     }
 
-    fn failed_handshakes(&self) -> String {
-        let query = diesel::dsl::sql::<(Text, Text)>("SHOW GLOBAL STATUS LIKE 'Aborted_connects'");
-        query.get_result::<(String, String)>(&mut connect_to(&self.server)).unwrap().1
+    /// Returns a proxy for this server, and a URL through that proxy that accepts only this server's authority.
+    fn behind_a_proxy(&self) -> (Proxy, String) {
+        let proxy = Proxy::to(&self.server);
+        let url = format!("{}?ssl_ca={}/ca.pem", proxy.url(), self.folder.path().display());
+        (proxy, url)
     }
+
+    fn failed_handshakes(&self) -> u64 {
+        failed_handshakes(&self.server)
+    }
+}
+
+fn failed_handshakes(server: &Server) -> u64 {
+    let query = diesel::dsl::sql::<(Text, Text)>("SHOW GLOBAL STATUS LIKE 'Aborted_connects'");
+    query.get_result::<(String, String)>(&mut connect_to(server)).unwrap().1.parse().unwrap()
 }
 
 #[test]
@@ -127,6 +138,47 @@ fn verify_ca_connects_without_a_failed_handshake() {
 }
 
 #[test]
+fn top_does_not_repeat_a_handshake_after_the_server_has_changed_its_certificate_or_dropped_tls() {
+    let [Some(old), Some(new)] = ["signed.pem"; 2].map(TlsServer::start) else { return skip("a server with TLS") };
+    let without_tls = Site::without_tls(0);
+    enable_lock_listing(&mut connect_to(&old.server));
+    let tops = [&new.server, &without_tls.server].map(|server| {
+        let (proxy, url) = old.behind_a_proxy();
+        (Top::start_with(tool_at(&url, &["top"]), 24), proxy, server, failed_handshakes(server))
+    });
+    for (top, proxy, server, _) in &tops {
+        wait_until("a refresh", || top.times_drawn("named locks: 0") > 1);
+        proxy.redirect_to(server);
+        proxy.close();
+    }
+    for (top, _proxy, server, before) in tops {
+        wait_until("several failed refreshes", || top.times_drawn("no connection to the server") > 2);
+        wait_until("the server to count the handshake", || failed_handshakes(server) > before);
+        assert_eq!(failed_handshakes(server), before + 1);
+        top.wait_for(&["NOT UP TO DATE", "restart"]);
+    }
+}
+
+/// With `ssl_mode=preferred`, each look for TLS abandons a handshake.
+#[test]
+fn top_does_not_look_for_tls_after_each_refusal_that_encryption_cannot_cure() {
+    let mut site = Site::without_tls(0);
+    enable_lock_listing(&mut site.root);
+    site.root.batch_execute("GRANT SELECT, PROCESS ON *.* TO app").unwrap();
+    let proxy = Proxy::to(&site.server);
+    let url = format!("{}?ssl_mode=preferred", url_of("app:old", proxy.url()));
+    let top = Top::start_with(tool_at(&url, &["top"]), 24);
+    wait_until("a refresh", || top.times_drawn("named locks: 0") > 1);
+    site.root.batch_execute("ALTER USER app ACCOUNT LOCK").unwrap();
+    let before = site.status("CONNECTIONS");
+    proxy.close();
+    let refusals = || top.times_drawn("no connection to the server");
+    wait_until("one connection for each of several refusals", || {
+        refusals() > 2 && site.status("CONNECTIONS") - before <= refusals() as i64
+    });
+}
+
+#[test]
 fn a_missing_tls_file_is_reported_before_any_handshake() {
     let Some(server) = TlsServer::start("signed.pem") else { return skip("a server with TLS") };
     let before = server.failed_handshakes();
@@ -158,4 +210,36 @@ fn the_error_for_an_unsupported_certificate_explains_how_to_fix_it() {
     }
     let Some(server) = TlsServer::start("self_signed.pem") else { return skip("a server with TLS") };
     assert_eq!(server.log_in("ssl_ca=self_signed.pem", "").stderr, "");
+}
+
+/// These tests sleep, because they check that no further probe follows.
+mod slow {
+    use std::{thread::sleep, time::Duration};
+
+    use testkit::{clusters::wait_until_waiting_on, common::get_lock};
+
+    use super::*;
+
+    #[test]
+    fn runs_stop_their_probes_after_a_failed_handshake_and_still_succeed() {
+        let [Some(old), Some(new)] = ["signed.pem"; 2].map(TlsServer::start) else { return skip("a server with TLS") };
+        let ((proxy, url), mut root) = (old.behind_a_proxy(), connect_to(&old.server));
+        assert_eq!(finish(tool_at(&url, &["init", "--apply"])).status, 0);
+        assert_eq!(get_lock(&mut root, "x", 0), Some(1));
+        let arguments = ["run", "job", "--once-for=v1", "--idle-limit=12", "-c", "echo ready; cat"];
+        let mut job = Program::start(&mut tool_at(&url, &arguments));
+        job.stdout.wait_for("ready");
+        let mut waiter = Program::start(&mut tool_at(&url, &["run", "x", "true"]));
+        wait_until_waiting_on(&old.server);
+        let before = new.failed_handshakes();
+        proxy.redirect_to(&new.server);
+        root.batch_execute("LOCK TABLES named_lock_ledger READ").unwrap();
+        job.close_input();
+        wait_until("a probe of each run", || new.failed_handshakes() >= before + 2);
+        sleep(Duration::from_secs(25));
+        assert_eq!(new.failed_handshakes(), before + 2);
+        drop(root);
+        assert_failure(&job.finish(), 0, "backup");
+        assert_failure(&waiter.finish(), 0, "may miss a failover until the run is restarted");
+    }
 }

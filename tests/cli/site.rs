@@ -49,10 +49,15 @@ impl Site {
         Self { root, url: url_of("app:old", server.tcp_url()), error_log, server }
     }
 
+    /// Starts a server that does not offer TLS, and allows `for_account` connections to `app`.
+    pub fn without_tls(for_account: u32) -> Self {
+        Self::with_option(if is_mysql() { "--tls-version=" } else { "--skip-ssl" }, for_account)
+    }
+
     /// Starts a server that does not offer TLS, for runs that prefer to encrypt. Also starts a run that keeps the
     /// account's only connection until its input is closed.
     pub fn full_and_without_tls() -> (Self, Program) {
-        let mut site = Self::with_option(if is_mysql() { "--tls-version=" } else { "--skip-ssl" }, 1);
+        let mut site = Self::without_tls(1);
         site.url += "?ssl_mode=preferred";
         let running = site.start_holder("other");
         (site, running)

@@ -17,7 +17,7 @@ pub async fn query_holders(
     address: &Address,
     lock: &NamedLock,
 ) -> Result<Result<Vec<SessionInfo>, Failure>, ConnectError> {
-    let mut conn = address.connect_unless_denied(None).await?;
+    let mut conn = address.connect_periodically().await?;
     let holders = holders(&mut conn, lock).await.map_err(Failure::unavailable);
     disconnect(conn).await;
     Ok(holders)
@@ -26,7 +26,7 @@ pub async fn query_holders(
 /// Returns `true` if `lock` is free and the session with the id `waiter` is not waiting for it on the server. This can
 /// happen after a failover, for example, when new connections reach a different server than the waiting connection did.
 pub async fn is_waiter_gone(address: &Address, lock: &NamedLock, waiter: u64) -> Result<bool, ConnectError> {
-    let mut conn = address.connect_unless_denied(None).await?;
+    let mut conn = address.connect_periodically().await?;
     // Also require that the lock is free, because the process list alone is unreliable behind a proxy. Until we request
     // a lock, a proxy may move us to another session, so `waiter` may be out of date.
     let is_free = holders(&mut conn, lock).await.is_ok_and(|holders| holders.is_empty());

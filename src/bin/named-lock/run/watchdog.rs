@@ -38,8 +38,6 @@ const STOP_DELAY: Duration = Duration::from_secs(2);
 /// brief statement may seem to have run for one second.
 const BLOCKED_TIME: Duration = Duration::from_secs(2);
 
-const DENIED: &str = "but may miss a failover until --password-file has the new password or the run is restarted";
-
 /// The progress of an attempt: waiting for the lock, running the command, or finishing after the command has ended.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Phase {
@@ -106,8 +104,8 @@ impl Watchdog<'_> {
             match timeout(RESPONSE_LIMIT, probe::query_holders(self.address, self.lock)).await {
                 Ok(Ok(Ok(holders))) if holders.iter().any(is_blocked) => return,
                 // A refusal also shows that the server responds. The application's writes often fill a server during a
-                // backup, and the password may have changed during a long job.
-                Ok(Err(ConnectError { cause: Cause::Full | Cause::Denied, .. })) => return,
+                // backup, and the password or the certificate may have changed during a long job.
+                Ok(Err(ConnectError { cause: Cause::Full | Cause::Denied | Cause::Handshake, .. })) => return,
                 _ => {}
             }
         }
@@ -119,26 +117,37 @@ impl Watchdog<'_> {
     /// A probe that gets no response does not count as a failure, because a proxy at its connection limit looks the
     /// same as a dead server. To detect a dead server, we rely on TCP keepalive on the waiting connection.
     async fn connection_dead(&self) {
-        let (mut failed, mut pause, mut was_denied) = (0, PROBE_INTERVAL, false);
+        let (mut failed, mut pause, mut last_remedy) = (0, PROBE_INTERVAL, None);
         while failed < MAX_FAILED_PROBES {
             sleep(pause).await;
             let probed =
                 timeout(RESPONSE_LIMIT, probe::is_waiter_gone(self.address, self.lock, self.session)).await.ok();
-            let denial =
-                probed.as_ref().and_then(|probed| probed.as_ref().err()).filter(|error| error.cause == Cause::Denied);
-            if let Some(ConnectError { text, .. }) = denial.filter(|_| !was_denied) {
+            let error = probed.as_ref().and_then(|probed| probed.as_ref().err());
+            let remedy = error.and_then(|error| what_resumes_probes(error.cause));
+            if remedy != last_remedy
+                && let Some((ConnectError { text, .. }, remedy)) = error.zip(remedy)
+            {
                 spawn_print_stderr(format!(
-                    "warning: the wait for `{}` goes on, {DENIED}: {text}",
+                    "warning: the wait for `{}` goes on, but may miss a failover until {remedy}: {text}",
                     self.lock.names()[0]
                 ));
             }
-            was_denied = denial.is_some();
+            last_remedy = remedy;
             let is_gone = probed.and_then(Result::ok);
             failed = if is_gone == Some(true) { failed + 1 } else { 0 };
             // Back off if the probe got no result. The server counts unfinished handshakes, and blocks a host that
             // leaves too many handshakes unfinished.
             pause = if is_gone.is_some() { PROBE_INTERVAL } else { LONGEST_PAUSE.min(pause * 2) };
         }
+    }
+}
+
+/// Returns what must happen before probes log in again, or `None` if they continue after a failure with this `cause`.
+fn what_resumes_probes(cause: Cause) -> Option<&'static str> {
+    match cause {
+        Cause::Denied => Some("--password-file has the new password or the run is restarted"),
+        Cause::Handshake => Some("the run is restarted"),
+        _ => None,
     }
 }
 

@@ -7,7 +7,7 @@ use std::{
     hash::{BuildHasher, RandomState},
     io::ErrorKind,
     panic::{self, AssertUnwindSafe},
-    sync::atomic::Ordering::Relaxed,
+    sync::{MutexGuard, PoisonError, atomic::Ordering::Relaxed},
     task::Poll,
     time::Duration,
 };
@@ -77,7 +77,10 @@ pub enum Cause {
     Silent,
     /// The server has refused the password.
     Denied,
-    /// Any failure that a later attempt would repeat, such as an invalid certificate.
+    /// Client and server can't agree on TLS or on an authentication plugin, for example because of an invalid
+    /// certificate. The server blocks a host after too many of these unfinished handshakes.
+    Handshake,
+    /// Any other failure that a later attempt would repeat, such as an unknown database.
     Other,
 }
 
@@ -100,8 +103,8 @@ impl Address {
     }
 
     /// Connects, unless the available passwords are already known to be wrong. In that case, returns the earlier error
-    /// without contacting the server. Use this for connections that are opened periodically, because repeated failed
-    /// logins may block the account. `left` has the same meaning as for [`Self::connect_with_time_left`].
+    /// without contacting the server. Use this for repeated logins, because their failures may block the account.
+    /// `left` has the same meaning as for [`Self::connect_with_time_left`].
     pub async fn connect_unless_denied(&self, left: Option<Duration>) -> Result<AsyncMysqlConnection, ConnectError> {
         if self.passwords().is_next_new() {
             sleep(jitter(left)).await;
@@ -110,10 +113,33 @@ impl Address {
             let password = self.passwords().next(self.opts().pass())?;
             match self.connect_in_time(self.opts.clone().pass(password.clone()).into()).await {
                 Some(Err(error)) if error.cause == Cause::Denied => self.passwords().refuse(password, error),
-                Some(connected) => return connected.inspect(|_| self.passwords().accept(password)),
+                Some(Err(error)) => return Err(error),
+                Some(Ok(conn)) => {
+                    self.passwords().accept(password);
+                    *self.failed_handshake() = None;
+                    return Ok(conn);
+                }
                 None => return Err(self.error(format!("no response within {:?}", self.connect_timeout), Cause::Silent)),
             }
         }
+    }
+
+    /// Like [`Self::connect_unless_denied`], for a loop that continues after any error. After a [failed
+    /// handshake](Cause::Handshake), returns that error without contacting the server, until another method has logged
+    /// in.
+    pub async fn connect_periodically(&self) -> Result<AsyncMysqlConnection, ConnectError> {
+        if let Some(error) = self.failed_handshake().clone() {
+            return Err(error);
+        }
+        self.connect_unless_denied(None).await.inspect_err(|error| {
+            if error.cause == Cause::Handshake {
+                *self.failed_handshake() = Some(error.clone());
+            }
+        })
+    }
+
+    fn failed_handshake(&self) -> MutexGuard<'_, Option<ConnectError>> {
+        self.failed_handshake.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Makes one login, and returns `None` if it does not end within the connect timeout.
@@ -153,7 +179,7 @@ impl Address {
         let mut refusal = None;
         if self.lacks_tls.load(Relaxed) {
             match unencrypted().await {
-                Err(error) if cause(&error) != Cause::Full => refusal = Some(error),
+                Err(error) if may_need_tls(&error) => refusal = Some(error),
                 connected => return connected,
             }
         }
@@ -220,12 +246,10 @@ fn explain(error: &mysql_async::Error, opts: &Opts, password_source: Option<&str
             );
             Some(&*unsupported_plugin)
         }
-        mysql_async::Error::Server(error)
-            if DENIED.contains(&error.code) || error.code == SERVER_REQUIRES_ENCRYPTION =>
-        {
-            (opts.ssl_opts().is_none() && opts.socket().is_none()).then_some(
-                "the login was not encrypted: if it must be, set ssl_mode=required in the URL or the option file",
-            )
+        mysql_async::Error::Server(error) if may_refuse_for_lack_of_tls(error.code) => {
+            let hint =
+                "the login was not encrypted: if it must be, set ssl_mode=required in the URL or the option file";
+            (opts.ssl_opts().is_none() && opts.socket().is_none()).then_some(hint)
         }
         _ if wants_next_plugin(error) => Some("the account's first authentication plugin has refused the password"),
         _ => tls::remedy(&text),
@@ -244,6 +268,18 @@ fn is_unsupported_plugin(error: &mysql_async::Error) -> bool {
         ) => true,
         mysql_async::Error::Server(error) => error.code == PLUGIN_IS_NOT_LOADED,
         _ => false,
+    }
+}
+
+fn may_refuse_for_lack_of_tls(code: u16) -> bool {
+    DENIED.contains(&code) || code == SERVER_REQUIRES_ENCRYPTION
+}
+
+/// Returns whether a failed login without encryption may mean that the server has gained TLS, for example in a restart.
+fn may_need_tls(error: &mysql_async::Error) -> bool {
+    match error {
+        mysql_async::Error::Server(error) => may_refuse_for_lack_of_tls(error.code),
+        _ => cause(error) != Cause::Full,
     }
 }
 
@@ -266,11 +302,14 @@ fn cause(error: &mysql_async::Error) -> Cause {
         mysql_async::Error::Io(IoError::Io(error)) => match error.kind() {
             // The queue of a Unix socket is full of connections that the server has yet to accept.
             ErrorKind::WouldBlock => Cause::Full,
-            // The driver reports a failed TLS handshake as `InvalidData`, and a retry would not fix that failure.
-            ErrorKind::InvalidData | ErrorKind::PermissionDenied => Cause::Other,
+            // The driver reports a failed TLS handshake as `InvalidData`.
+            ErrorKind::InvalidData => Cause::Handshake,
+            ErrorKind::PermissionDenied => Cause::Other,
             _ => Cause::Down,
         },
         mysql_async::Error::Driver(DriverError::ConnectionClosed) => Cause::Down,
+        mysql_async::Error::Driver(DriverError::NoClientSslFlagFromServer) => Cause::Handshake,
+        _ if is_unsupported_plugin(error) => Cause::Handshake,
         _ => Cause::Other,
     }
 }

@@ -11,7 +11,7 @@ use mysql_async::{Opts, OptsBuilder};
 use url::Url;
 
 use super::{
-    RESPONSE_LIMIT,
+    ConnectError, RESPONSE_LIMIT,
     option_file::ClientOptions,
     password::Passwords,
     system,
@@ -53,6 +53,9 @@ pub struct Address {
     /// Whether a login with `ssl_mode=preferred` has found that the server does not support TLS. All clones of this
     /// address share the flag.
     pub(super) lacks_tls: Arc<AtomicBool>,
+    /// The failed handshake that has ended [periodic logins](Self::connect_periodically). All clones of this address
+    /// share it.
+    pub(super) failed_handshake: Arc<Mutex<Option<ConnectError>>>,
     pub(super) connect_timeout: Duration,
     /// The record of accepted and refused passwords, which all clones of this address share.
     passwords: Arc<Mutex<Passwords>>,
@@ -121,6 +124,7 @@ impl Address {
             opts,
             tls,
             lacks_tls: Arc::default(),
+            failed_handshake: Arc::default(),
             connect_timeout,
             passwords: Arc::default(),
             password_source,

@@ -34,7 +34,7 @@ pub fn spawn(address: Address) -> Receiver<PollResult> {
             let polled = async {
                 let conn = match open_conn.take() {
                     Some(conn) => conn,
-                    None => address.connect_unless_denied(None).await.map_err(explain)?,
+                    None => address.connect_periodically().await.map_err(explain)?,
                 };
                 poll(conn).await
             };
@@ -54,9 +54,13 @@ pub fn spawn(address: Address) -> Receiver<PollResult> {
     results
 }
 
-/// Converts a connection error, and adds advice if the password was refused. The advice goes before the error, because
-/// the screen truncates long lines.
+/// Converts a connection error, and adds advice if that error ends the logins. The advice goes before the error,
+/// because the screen truncates long lines.
 fn explain(error: ConnectError) -> Failure {
-    let advice = if error.cause == Cause::Denied { "restart with a valid password; " } else { "" };
+    let advice = match error.cause {
+        Cause::Denied => "restart with a valid password; ",
+        Cause::Handshake => "restart to see why the handshake failed; ",
+        _ => "",
+    };
     Failure::unavailable(format!("{advice}{}", error.text))
 }

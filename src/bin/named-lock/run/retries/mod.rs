@@ -1,8 +1,8 @@
 //! Decides whether a run makes another attempt, and how long it pauses before that attempt.
 //!
 //! A run *polls* if it may wait for its lock, but can't keep a connection: it has got no seat (see the module `seats`),
-//! the server is full, or the server has stalled. Each poll is an ordinary attempt, so it acquires the lock or a seat if
-//! one is free.
+//! the server is full, or the server has stalled. Each poll is an ordinary attempt, so it acquires the lock or a seat
+//! if one is free.
 
 use std::{mem, time::Duration};
 
@@ -105,7 +105,7 @@ impl<'a> Retries<'a> {
             Cause::Full => self.after_full_server(failure),
             Cause::Denied => self.after_denial(failure),
             Cause::Down | Cause::Silent => self.after_outage(failure, cause == Cause::Silent, Duration::ZERO),
-            Cause::Other => Err(NotRun::Refused(failure)),
+            Cause::Handshake | Cause::Other => Err(NotRun::Refused(failure)),
         }
     }
 
