@@ -1,6 +1,8 @@
 //! Tests that a command under `named-lock run` reacts to signals as it would without the wrapper. Also tests what
 //! happens to the processes that the command leaves behind.
 
+use std::fs;
+
 use rustix::process::{Pid, Signal, kill_process, kill_process_group, test_kill_process};
 use testkit::{common::*, program::Program};
 
@@ -171,18 +173,27 @@ fn a_job_that_ignores_sighup_is_retried_after_a_logout_has_cut_its_input_short()
     job.assert_run("--once-for k printenv NAMED_LOCK_ATTEMPT", 0, "2");
 }
 
+/// The import has a step that resets HUP, as Node.js does. Under `nohup`, that step's death would pass as a success.
 #[test]
-fn a_job_survives_a_logout_if_its_whole_line_is_under_nohup() {
-    let job = Job::new();
-    let run = r#"named-lock run $0 --once-for k sh -c 'echo "command=$$;"; exec cat'"#;
-    let line = format!(r#"echo "group=$$;"; (cat; echo last row) | {run}"#);
-    let mut command = shell(r#"exec setsid nohup sh -c "$1" "$0""#);
-    let mut program = Program::start(command.args([&job.0.name, &line]).env("DATABASE_URL", &job.0.url));
-    let [group, _] = ["group", "command"].map(|label| pid(&program, label));
-    kill_process_group(group, Signal::HUP).unwrap();
-    let ended = program.finish();
-    assert!(ended.status == 0 && ended.stdout.ends_with("last row\n"), "{ended:?}");
-    job.assert_run("--once-for k echo ran", 75, "");
+fn the_guides_detached_job_stores_all_rows_despite_a_logout() {
+    let (job, folder) = (Job::new(), tempfile::tempdir().unwrap());
+    let guide = include_str!("../../docs/cli.md");
+    let line = guide.lines().find(|line| line.ends_with("</dev/null >log 2>&1")).expect("the recipe");
+    // The import stops after its first row until the file `go` exists. It gives up if the test has deleted its folder.
+    let step = "read row; echo $row; while [ -e rows.gz -a ! -e go ]; do sleep 0.1; done; cat";
+    let import = format!("#!/bin/sh\nzcat rows.gz | env --default-signal=HUP sh -c '{step}' | cat >stored\n");
+    fs::write(folder.path().join("import.txt"), import).unwrap();
+    // Like an interactive shell, this one passes the terminal's hangup on to its jobs.
+    let login = format!(
+        "trap 'trap - HUP; kill -HUP 0' HUP; seq 8 | gzip >rows.gz; install import.txt import\n{line}
+        while [ -e rows.gz -a ! -s stored ]; do sleep 0.1; done; echo ready; sleep 240 & wait"
+    );
+    let mut command = shell(&login.replace(" import ./", &format!(" {} ./", job.0.name)));
+    command.current_dir(&folder).env("DATABASE_URL", &job.0.url);
+    assert_eq!(Terminal::hang_up_after("ready", &command).status(), 128 + 1);
+    fs::write(folder.path().join("go"), "").unwrap();
+    job.assert_run("--once-for v1 --done-exit-code 9 -w 1h echo ran", 9, "");
+    assert_eq!(fs::read_to_string(folder.path().join("stored")).unwrap(), "1\n2\n3\n4\n5\n6\n7\n8\n");
 }
 
 /// The kernel sends SIGHUP only to the leader of the terminal's session. That is `named-lock` here, and under `ssh -t`.
