@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
-use diesel::result::QueryResult;
+use diesel::result::{Error, QueryResult};
 
 use crate::{
-    driver::{connection::nonblocking::AnyConnection, nonblocking::Nonblocking, state_query::read_state},
+    driver::{
+        connection::nonblocking::AnyConnection, nonblocking::Nonblocking, out_of_sync::OutOfSync,
+        state_query::read_state,
+    },
     job::{JobError, monitor::alarm::Health, nonblocking::SingletonJob},
     lock::nonblocking::{
         NamedLock,
@@ -26,6 +29,11 @@ pub async fn is_read_only<C: AnyConnection>(conn: &mut C) -> QueryResult<bool> {
     let mut conn = poison_on_drop(conn);
     let state = read_state::<Nonblocking, C>(&mut conn).await;
     disarm_poison(conn, state.map(|state| state.is_read_only).map_err(|failed| failed.error))
+}
+
+/// Returns whether `error` means that the server has not responded within the library's time limit.
+pub fn is_late_response(error: &Error) -> bool {
+    matches!(error, Error::QueryBuilderError(source) if matches!(source.downcast_ref(), Some(OutOfSync::NoResponse { .. })))
 }
 
 /// Returns the name of the lock for the migrations of `database`. The program has no blocking connection with which it

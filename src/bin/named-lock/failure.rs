@@ -3,8 +3,11 @@
 
 use std::{fmt::Display, time::Duration};
 
-use diesel::result::Error::QueryBuilderError;
-use diesel_named_lock::{LockName, NamedLockError, cli_support::Guide, job::JobError};
+use diesel_named_lock::{
+    LockName, NamedLockError,
+    cli_support::{Guide, is_late_response},
+    job::JobError,
+};
 
 use crate::{
     exit_status,
@@ -98,8 +101,7 @@ impl Failure {
 impl From<NamedLockError> for Failure {
     fn from(error: NamedLockError) -> Self {
         let status = match &error {
-            // Diesel has no variant for a late response, so the library wraps its own error in this one.
-            NamedLockError::Broken { source: QueryBuilderError(_), .. } => return Self::no_response(),
+            NamedLockError::Broken { source, .. } if is_late_response(source) => return Self::no_response(),
             NamedLockError::Broken { name, .. } => return Self::disconnected(name),
             NamedLockError::Timeout { .. } => exit_status::NOT_ACQUIRED,
             NamedLockError::Lost { .. } => exit_status::LOST,
