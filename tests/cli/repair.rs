@@ -175,3 +175,18 @@ fn the_alarm_for_a_date_that_was_given_up_ends_after_make_due_and_a_run_for_that
     job.assert_run(&line("2027-01-01", "printenv NAMED_LOCK_KEY"), 0, "2027-01-01");
     assert_eq!(monitoring(), 0);
 }
+
+#[test]
+fn the_guides_line_for_a_migration_starts_the_service_only_after_a_repair_of_a_failed_script() {
+    let job = Job::new();
+    let line = include_str!("../../docs/cli.md").lines().find(|line| line.ends_with("./migrate && ./start")).unwrap();
+    let line = line.replace("migration", &job.0.name).replace("./start", "echo started");
+    let start = |script: &str| {
+        Program::start(shell(&line.replace("./migrate", script)).env("DATABASE_URL", &job.0.url)).finish()
+    };
+    assert_eq!(start("-c 'echo half; false'").stdout, "half\n");
+    let refused = start("echo migrated");
+    assert_eq!((refused.status, &*refused.stdout), (75, ""));
+    assert_eq!(job.follow_advice(&refused.stderr, "make-due").status, 0);
+    assert_eq!([(); 2].map(|()| start("echo migrated").stdout), ["migrated\nstarted\n", "started\n"]);
+}
