@@ -327,9 +327,9 @@ pub enum JobError {
     },
 
     /// A repair has changed nothing, because the period that you [named](super::SingletonJob::for_period) is over. The
-    /// job won't run for that period again. The ledger keeps only the last period, so it may not show that somebody else
-    /// has repaired this one. Check the data, and run a [backfill](crate::docs::jobs#backfills) only if the work is
-    /// missing.
+    /// job won't run for that period again. The ledger keeps only the last period, so it may not show that somebody
+    /// else has repaired this one. Check the data, and run a [backfill](crate::docs::jobs#backfills) only if the
+    /// work is missing.
     #[error(
         "job `{job}` was not changed: period {} is over, and won't run again; the ledger may no longer know whether its \
          work was done, so check the data, and run a backfill only if the work is missing; see {}",

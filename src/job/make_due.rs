@@ -108,15 +108,16 @@ impl SingletonJob {
         Ok((is_written || !needs_waiver).then(|| made_due(needs_waiver)))
     }
 
-    /// Refuses a call without a key if the run that it would waive was for a key. The waiver would not make that key due.
+    /// Refuses a call without a key if the run that it would waive was for a key. The waiver would not make that key
+    /// due.
     async fn refuse_if_key_is_missing<D: Driver<C>, C>(
         &self,
         conn: &mut C,
         snapshot: &Snapshot,
         purpose: Purpose,
     ) -> Result<(), JobError> {
-        // A key's run delays an interval of the same name, and `allow_repeat` ends that interval early. But if the job has
-        // periods, its last period would inherit the waiver.
+        // A key's run delays an interval of the same name, and `allow_repeat` ends that interval early. But if the job
+        // has periods, its last period would inherit the waiver.
         let ends_interval = purpose == Purpose::Repeat && self.policy.interval.is_some() && !snapshot.has_periods();
         if self.key.is_some() || self.is_for_periods(snapshot) || ends_interval {
             return Ok(());
@@ -173,8 +174,8 @@ impl SingletonJob {
         if !self.is_for_periods(snapshot) {
             return self.own_row();
         }
-        // A waiver would erase the flag that shows a key's run in the job row, and that run would then pass for the job's
-        // last period.
+        // A waiver would erase the flag that shows a key's run in the job row, and that run would then pass for the
+        // job's last period.
         let shows_key = snapshot.job.as_ref().and_then(Row::flags).is_some_and(|flags| flags.is_for_key);
         Rows { with_job_row: !shows_key, key: Some(PERIOD_KEY), ..self.rows() }
     }

@@ -30,8 +30,8 @@
 // | a key, without periods   | job row and key row    | key row              | key row                |
 // | a key, beside periods    | key row                | key row              | key row                |
 //
-// For a period, the job row decides instead if it has a later run without a key (`Snapshot::last_period`). The repair of
-// a period leaves out a job row that shows a key's run, and a period row that a run in progress may have locked.
+// For a period, the job row decides instead if it has a later run without a key (`Snapshot::last_period`). The repair
+// of a period leaves out a job row that shows a key's run, and a period row that a run in progress may have locked.
 //
 // # The steps of a run
 //

@@ -87,8 +87,8 @@ impl SingletonJob {
         self.is_transactional && self.has_ledger() && !D::is_in_test_transaction(conn)
     }
 
-    /// Returns whether the call concerns the job's periods. A repair or a query need not repeat the job's `once_per`, so
-    /// the ledger decides if the job has no period, key or interval.
+    /// Returns whether the call concerns the job's periods. A repair or a query need not repeat the job's `once_per`,
+    /// so the ledger decides if the job has no period, key or interval.
     pub(super) fn is_for_periods(&self, snapshot: &Snapshot) -> bool {
         self.key.is_none() && (self.policy.period.is_some() || self.policy.interval.is_none() && snapshot.has_periods())
     }
@@ -220,9 +220,9 @@ impl SingletonJob {
     }
 
     /// Returns the [`Skip`] for a job that is not due because of the run in `row`. If the job is given up (its last
-    /// allowed attempt did not succeed), this method also logs the error `GivenUp`. It returns that error instead if the
-    /// job has `fail_if_given_up`, or if the run has committed a part of its work, because no option has asked for that
-    /// case.
+    /// allowed attempt did not succeed), this method also logs the error `GivenUp`. It returns that error instead if
+    /// the job has `fail_if_given_up`, or if the run has committed a part of its work, because no option has asked
+    /// for that case.
     fn not_due(&self, snapshot: &Snapshot, row: &Row, next: Option<SystemTime>) -> Skip {
         if let Some(other) = self.shorter_schedule(snapshot) {
             return JobError::TwoSchedules { job: self.name().clone(), other }.into();

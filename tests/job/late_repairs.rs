@@ -53,8 +53,8 @@ impl Shop {
         [error.unwrap().to_string(), warning, later.to_string(), alarms[0].to_string()]
     }
 
-    /// Uses up the first day's only attempt, with a run that stores `items` items and then fails or is killed. Returns the
-    /// error of the next call.
+    /// Uses up the first day's only attempt, with a run that stores `items` items and then fails or is killed. Returns
+    /// the error of the next call.
     fn give_up(&mut self, items: u32, is_killed: bool, is_in_transaction: bool) -> String {
         let (limited, mut host) = (self.daily.clone().max_attempts(1).fail_if_given_up(), self.database.connect());
         set_clock(&mut host, HOUR);

@@ -157,8 +157,8 @@ fn the_pages_together_have_the_entries_of_the_whole_ledger() {
     }
     // These keys are sorted before the period row, which is therefore not on the page of the job row.
     database.add_succeeded_keys("!");
-    // As in the fixture `0.7.0-paced-keys`, a key's failed run has overwritten the job row, so only the period row shows
-    // the job's last period.
+    // As in the fixture `0.7.0-paced-keys`, a key's failed run has overwritten the job row, so only the period row
+    // shows the job's last period.
     set_clock(&mut conn, DAY);
     run_and_fail(&jobs[0].clone().once_for("key"), &mut conn);
     conn.batch_execute(

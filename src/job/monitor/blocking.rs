@@ -20,8 +20,8 @@ impl SingletonJob {
     ///
     /// * With a [key](Self::once_for), it is the last run for that key.
     /// * With [`once_per`](Self::once_per), it is the last run for a period.
-    /// * With [`at_most_every`](Self::at_most_every), it is the run from which the interval counts. That is
-    ///   normally the job's last run, whether or not that run had a key.
+    /// * With [`at_most_every`](Self::at_most_every), it is the run from which the interval counts. That is normally
+    ///   the job's last run, whether or not that run had a key.
     /// * With none of these options, it is the last run for a period, if a job of this name has ever run with periods.
     ///   Otherwise it is the last run for any key.
     ///

@@ -28,7 +28,8 @@ impl SingletonJob {
         is_wanted: fn(&JobStatus) -> bool,
     ) -> Result<Vec<LedgerEntry>, JobError> {
         self.check_values()?;
-        // The retry options of a job with periods or an interval apply to that schedule, so don't judge its keys by them.
+        // The retry options of a job with periods or an interval apply to that schedule, so don't judge its keys by
+        // them.
         let has_schedule = self.policy.period.or(self.policy.interval).is_some();
         let policy = if has_schedule { Policy::default() } else { self.policy.clone() };
         let job_for = |key| Self { key, policy: policy.clone(), ..self.clone() };

@@ -35,8 +35,8 @@ impl Work {
         format!("the job may run again; check the data, and only if its work is complete, use {mark_done}")
     }
 
-    /// Describes a run that has used the last attempt, and says how to settle it. A command that has failed or was killed
-    /// may have done any part of its work.
+    /// Describes a run that has used the last attempt, and says how to settle it. A command that has failed or was
+    /// killed may have done any part of its work.
     pub fn given_up(&self, attempts: u64) -> String {
         let advice = self.check_the_data();
         format!("{self} was given up after attempt {attempts} (--max-attempts), but its work may be done; {advice}")
