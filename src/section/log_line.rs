@@ -69,5 +69,5 @@ pub(crate) fn dropped(tracker: &LockTracker) {
     let (names, connection) = (tracker.names(), tracker.session().get());
     // The session's id is 0 until the server's first response has arrived.
     let on = if connection == 0 { String::new() } else { format!(" on connection {connection}") };
-    warn!(target: TARGET, connection; "{names}: the future was dropped before the release{on}, so the session is killed");
+    warn!(target: TARGET, connection; "{names}: the future was dropped before the release{on}, so its session is being ended");
 }

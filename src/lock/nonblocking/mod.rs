@@ -214,7 +214,7 @@ impl NamedLock {
         work: F,
     ) -> impl Future<Output = Result<T, E>> + Send + use<'a, 'o, O, C, T, E, G, F>
     where
-        O: Send + ?Sized,
+        O: Send + ?Sized, // Or use `run_within_local`.
         C: AnyConnection,
         T: Send + 'a,
         E: From<NamedLockError> + Send + 'a,

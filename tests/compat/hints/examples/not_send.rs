@@ -22,4 +22,12 @@ fn sections(lock: NamedLock, conn: &mut AsyncMysqlConnection) {
     conn.with_named_lock_transaction("a", NamedLock::DEFAULT_TIMEOUT, async |conn| sell(conn).await);
 }
 
+trait Db {
+    fn conn(&mut self) -> &mut AsyncMysqlConnection;
+}
+
+fn section_within_a_trait_object(lock: NamedLock, db: &mut dyn Db) {
+    lock.run_within(db, |db| db.conn(), async |db| sell(db.conn()).await);
+}
+
 fn main() {}
