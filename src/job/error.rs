@@ -164,8 +164,8 @@ pub enum JobError {
     /// * The server has rolled back a transaction that raw SQL began. The closure's writes in that transaction are
     ///   lost.
     #[error(
-        "job `{job}` has run and succeeded{}, but its ledger did not confirm that: {source}; the job may run again; to \
-         prevent that, call `mark_done`{}",
+        "job `{job}` has run and succeeded{}, but its ledger did not confirm that: {source}; the job may run again; \
+         check the data, and only if its work is stored, call `mark_done`{}",
         if key.is_some() || period.is_some() { format!(" for {}", subject(.key, .period)) } else { String::new() },
         if key.is_none() && period.is_none() {
             ", unless its status shows the success or a later run".to_owned()
@@ -501,8 +501,9 @@ pub enum JobError {
         next: Option<SystemTime>,
         /// Whether the last run has committed a part of its work.
         committed_early: bool,
-        /// Whether the last run's work was rolled back, which only `run_transaction` does. Otherwise that work may be
-        /// done, in part or in full, so [check the data](crate::docs::jobs#repairing-a-run) before you retry it.
+        /// Whether the last run has failed in `run_transaction`, and the server has shown no write that outlasted the
+        /// rollback. Otherwise the work may be done, in part or in full, so [check the
+        /// data](crate::docs::jobs#repairing-a-run) before you retry it.
         rolled_back: bool,
     },
 }

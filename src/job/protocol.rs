@@ -235,7 +235,9 @@ impl SingletonJob {
             return Skip::NotDue(NotDueReason::AwaitingRetry, next);
         }
         let (job, key, committed_early) = (self.name().clone(), self.key.clone(), past.committed_early);
-        let rolled_back = !committed_early && row.flags().is_some_and(|flags| flags.is_in_transaction);
+        // An abandoned run could not check whether it had written to a table that can't roll back.
+        let was_in_transaction = row.flags().is_some_and(|flags| flags.is_in_transaction);
+        let rolled_back = was_in_transaction && past.end == RunEnd::Failed && !committed_early;
         let (period, attempts) = (row.period(), past.attempt);
         let error = JobError::GivenUp { job, key, period, attempts, next, committed_early, rolled_back };
         if self.fails_if_given_up || committed_early {

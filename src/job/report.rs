@@ -44,7 +44,7 @@ pub(super) fn subject(key: &Option<String>, period: &Period) -> String {
 pub(super) fn given_up(key: &Option<String>, period: &Period, attempts: u64, committed_early: bool) -> String {
     let subject = subject(key, period);
     match committed_early {
-        true => format!("{subject} was given up, because it may have committed a part of its work"),
+        true => format!("{subject} was given up, and may be partly committed"),
         false => format!("{subject} was given up after attempt {attempts}"),
     }
 }
@@ -75,5 +75,8 @@ pub(super) fn check_the_data_and_code(has_key: bool, period: &Period) -> String 
 }
 
 fn settle(has_key: bool, period: &Period) -> String {
-    format!("check the data, then call `mark_done` or `make_due`{}", for_this_run(has_key, period))
+    format!(
+        "check the data, then call `mark_done` or, after undoing the work, `make_due`{}",
+        for_this_run(has_key, period)
+    )
 }

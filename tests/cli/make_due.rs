@@ -192,7 +192,10 @@ fn advice_that_is_followed_one_period_late_is_refused_and_points_to_a_backfill()
         let refused = job.follow_advice(&alarm, subcommand);
         assert_failure(&refused, 1, "check the data, and run a backfill only if");
         assert_short(&refused.stderr);
-        assert_guide_says(&refused.stderr, &["Check the data", "backfill", "--once-for", "NAMED_LOCK_PERIOD"]);
+        assert_guide_says(
+            &refused.stderr,
+            &["repairing a run", "Only if the data shows", "backfill", "--once-for", "NAMED_LOCK_PERIOD"],
+        );
     }
     job.assert_run(&format!("{DECADE} echo ran"), 75, "");
 }

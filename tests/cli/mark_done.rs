@@ -131,7 +131,10 @@ fn an_applications_partly_committed_run_is_shown_and_is_not_repeated_until_it_is
     assert!(job.start("jobs", "").finish().stdout.contains("(given up, partly committed)"));
     assert!(job.start("jobs", "--json").finish().stdout.contains("\"committed_early\": true"));
     let error = job.assert_run("-E0 --once-for a echo ran", 75, "");
-    assert_one_message(&error, &format!("` or `named-lock make-due {} --once-for=a`", job.0.name));
+    assert_one_message(
+        &error,
+        &format!("` or, after undoing the work, `named-lock make-due {} --once-for=a`", job.0.name),
+    );
     assert_eq!(job.follow_advice(&error, "mark-done").status, 0);
     job.assert_run("--once-for a --done-exit-code 9 echo ran", 9, "");
 }

@@ -80,7 +80,7 @@ impl Shop {
             assert_matches!(named.mark_done(&mut self.conn), Ok(_) | Err(JobError::PeriodOver { .. }));
             return;
         }
-        if message.contains("check the data") {
+        if message.contains("undoing the work") {
             assert_guide_says(&message, &["Check the data", "`mark_done`", "undo the stored part", "`make_due`"]);
             self.conn.batch_execute("DELETE FROM charges WHERE day = 0").unwrap();
         }
@@ -99,7 +99,7 @@ impl Shop {
     fn backfill(&mut self, error: &JobError) {
         assert_matches!(error, JobError::PeriodOver { .. });
         assert_short(&error.to_string());
-        assert_guide_says(error, &["check the data first", "with a key instead of a period"]);
+        assert_guide_says(error, &["only if the data shows", "with a key instead of a period"]);
         if !self.finds_work_complete(&error.to_string()) {
             let backfill = self.by_name.clone().once_for("day 0");
             let outcome = backfill.run(&mut self.conn, |conn| charge(conn, 0, 1).and(charge(conn, 0, 2)));
@@ -140,7 +140,7 @@ fn every_message_about_a_partly_committed_run_names_its_period() {
     let mut shop = Shop::new();
     for message in shop.fail_after_commit() {
         assert_eq!(advised_period(&message), time(Duration::ZERO));
-        assert!(!message.contains("allow_repeat"), "{message}");
+        assert!(message.contains("after undoing the work") && !message.contains("allow_repeat"), "{message}");
     }
     assert_eq!(shop.database.status(&shop.by_name).period, Some(time(Duration::ZERO)..time(DAY)));
 }
@@ -177,7 +177,8 @@ fn the_advice_for_a_period_that_has_used_up_its_attempts_stores_its_work_once() 
     {
         at_once_and_late(|mut shop, wait, is_late| {
             let error = shop.give_up(items, is_killed, is_in_transaction);
-            assert_eq!(error.contains("work may be done"), !is_in_transaction, "{error}");
+            // After a kill, nobody has seen whether the server could roll back every write.
+            assert_eq!(error.contains("work may be done"), is_killed || !is_in_transaction, "{error}");
             wait(&mut shop);
             for _ in ["one operator", "a second operator"] {
                 shop.follow(&error);
@@ -215,6 +216,42 @@ fn the_advice_after_an_unrecorded_run_never_settles_the_failed_run_of_a_later_pe
         assert_matches!((is_late, marked), (false, Ok(_)) | (true, Err(JobError::PeriodOver { .. })));
         shop.assert_all_is_charged_once(is_late);
     }
+}
+
+#[test]
+fn the_advice_after_an_unrecorded_run_does_not_mark_work_that_was_rolled_back_as_done() {
+    let mut shop = Shop::new();
+    let mut host = shop.database.connect();
+    set_clock(&mut host, HOUR);
+    host.batch_execute("SET autocommit = 0").unwrap();
+    let session = id(&mut host);
+    host.set_instrumentation(before_statement(1, "UPDATE named_lock_ledger", move || {
+        kill(session);
+        wait_until("the killed session to be gone", || !is_alive(session));
+    }));
+    let error = shop.daily.run(&mut host, |conn| charge(conn, 0, 1).and(charge(conn, 0, 2))).unwrap_err();
+    assert_matches!(error, JobError::NotRecorded { .. });
+    let message = error.to_string();
+    if !message.contains("check the data") || shop.finds_work_complete(&message) {
+        shop.by_name.clone().for_period(advised_period(&message)).mark_done(&mut shop.conn).unwrap();
+    }
+    shop.assert_all_is_charged_once(false);
+}
+
+#[test]
+fn marking_the_current_period_of_a_renamed_job_again_on_the_next_day_skips_nothing() {
+    let mut shop = Shop::new();
+    shop.tick(0);
+    shop.by_name = job("renamed");
+    shop.daily = shop.by_name.clone().once_per(DAY);
+    assert_guide_says(&"docs/jobs.md#renaming-a-job", &["Repair", "`mark_done`", "`for_period`"]);
+    let finished = shop.daily.clone().for_period(time(Duration::ZERO));
+    for day in 0..2 {
+        set_clock(&mut shop.conn, day * DAY + HOUR);
+        assert_eq!(finished.mark_done(&mut shop.conn).unwrap().changed, day == 0);
+        shop.tick(day);
+    }
+    shop.assert_all_is_charged_once(true);
 }
 
 #[test]

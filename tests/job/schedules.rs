@@ -61,3 +61,13 @@ fn calls_during_an_overrun_fail_with_periods_and_are_busy_with_an_interval() {
     assert_matches!(call_during_run(job("period").once_per(MINUTE)), Err(JobError::OtherWorkRunning { .. }));
     assert_matches!(call_during_run(job("interval").at_most_every(MINUTE)), Ok(JobOutcome::Ran(JobOutcome::Busy(_))));
 }
+
+#[test]
+fn an_interval_that_is_shorter_than_the_timers_misses_no_tick_despite_jitter() {
+    let database = database_with_ledger();
+    let (mut conn, job) = (database.connect(), job("jitter").at_most_every(50 * SECOND));
+    for tick in 0..6 {
+        set_clock(&mut conn, tick * MINUTE + tick % 2 * SECOND);
+        assert_runs(&job, &mut conn);
+    }
+}

@@ -22,7 +22,7 @@ impl SingletonJob {
     /// last run counts, so a [repeat](Self::allow_repeat) that has failed can be retried like any other run.
     ///
     /// **A run that has not succeeded may still have done its work**, unless `run_transaction` has rolled it back. So
-    /// [check the data](crate::docs::jobs#repairing-a-run) first. Call this method automatically only for a job with
+    /// [check the data](crate::docs::jobs#repairing-a-run) first. Call this method automatically only for InnoDB SQL in
     /// `run_transaction`, and not if its status shows [`committed_early`](crate::job::JobStatus::committed_early).
     ///
     /// If the job has periods, the current period becomes due, even if it is not the one that you had in mind. To

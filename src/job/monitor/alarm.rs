@@ -58,7 +58,7 @@ pub enum Alarm {
     },
 }
 
-const COMMITTED_EARLY: &str = "was given up, and may have committed a part of its work";
+const COMMITTED_EARLY: &str = "was given up, and may be partly committed";
 
 impl fmt::Display for Alarm {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

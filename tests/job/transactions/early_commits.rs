@@ -292,7 +292,7 @@ fn the_error_later_calls_the_status_and_the_monitor_name_the_cause_and_the_remed
         let later = host.run(&job, &[Write]).unwrap().unwrap_err().to_string();
         let alarms = job.alarms(&mut shop.connect(), DAY).unwrap();
         for message in [error, later, alarms.last().unwrap().to_string()] {
-            assert!(message.contains("committed a part of its work"), "{message}");
+            assert!(message.contains("given up, and may be partly committed"), "{message}");
             assert_guide_says(&message, &["Check the data", "`mark_done`", "`make_due`"]);
             assert_short(&message);
         }

@@ -31,7 +31,7 @@ impl Work {
     /// Returns the risk and the advice for a command that has exited with 0, but whose success may be missing from the
     /// ledger. If the lock was lost, the command may have exited only because it was told to stop.
     pub fn record_success(&self) -> String {
-        let mark_done = self.commands(&["mark-done"]);
+        let mark_done = self.command_and_limit("mark-done");
         format!("the job may run again; check the data, and only if its work is complete, use {mark_done}")
     }
 
@@ -48,8 +48,9 @@ impl Work {
     }
 
     fn check_the_data(&self) -> String {
-        let commands = self.commands(&["mark-done", "make-due"]);
-        format!("check the data, then use {commands}; see {}", Guide("jobs.md#repairing-a-run"))
+        let (mark_done, make_due) = (self.command("mark-done"), self.command_and_limit("make-due"));
+        let guide = Guide("jobs.md#repairing-a-run");
+        format!("check the data, then use {mark_done} or, after undoing the work, {make_due}; see {guide}")
     }
 
     /// Says why `make-due` has refused this work. This is the only advice that may name `--repeat`, because after a
@@ -59,22 +60,27 @@ impl Work {
             true => ("and a repeat is pending; to cancel the repeat", "mark-done"),
             false => ("so it needs no retry; only if you want its work done twice", "make-due --repeat"),
         };
-        format!("{self} has already succeeded, {advice}, use {}", self.commands(&[subcommand]))
+        format!("{self} has already succeeded, {advice}, use {}", self.command_and_limit(subcommand))
     }
 
-    fn commands(&self, subcommands: &[&str]) -> String {
-        let (option, limit) = match &self.unit {
-            Unit::Key(key) => (format!(" --once-for={}", shell_word(key)), ""),
-            Unit::Period(start) => (format!(" --period {}", format_time(*start)), ""),
-            Unit::Interval => (String::new(), " before the next run is due"),
+    /// The run of an interval has no name that the command could give, so its advice expires instead.
+    fn command_and_limit(&self, subcommand: &str) -> String {
+        let limit = if matches!(self.unit, Unit::Interval) { " before the next run is due" } else { "" };
+        self.command(subcommand) + limit
+    }
+
+    fn command(&self, subcommand: &str) -> String {
+        let option = match &self.unit {
+            Unit::Key(key) => format!(" --once-for={}", shell_word(key)),
+            Unit::Period(start) => format!(" --period {}", format_time(*start)),
+            Unit::Interval => String::new(),
         };
         let name = shell_word(self.job.as_str());
         let arguments = match self.job.as_str().starts_with('-') {
             true => format!("{option} -- {name}"),
             false => format!(" {name}{option}"),
         };
-        let commands = subcommands.iter().map(|subcommand| format!("`named-lock {subcommand}{arguments}`"));
-        Vec::from_iter(commands).join(" or ") + limit
+        format!("`named-lock {subcommand}{arguments}`")
     }
 }
 
