@@ -194,7 +194,7 @@ pub mod service {
 
     type Error = Box<dyn ::std::error::Error + Send + Sync>;
 
-    const MIGRATIONS: EmbeddedMigrations = embed_migrations!("tests/guides/hotel");
+    const MIGRATIONS: EmbeddedMigrations = embed_migrations!("tests/guides/corrected");
     const MINUTE: Duration = Duration::from_mins(1);
     const HOUR: Duration = Duration::from_hours(1);
 

@@ -1,3 +1,1 @@
-SET @diesel_named_lock_repeatable = TRUE;
-DELETE FROM __diesel_schema_migrations WHERE version = @diesel_named_lock_mark; COMMIT;
-CREATE TABLE IF NOT EXISTS bookings (id BIGINT PRIMARY KEY AUTO_INCREMENT, room BIGINT NOT NULL, starts BIGINT NOT NULL, ends BIGINT NOT NULL);
+CREATE TABLE bookings (id BIGINT PRIMARY KEY AUTO_INCREMENT, room BIGINT NOT NULL, starts BIGINT NOT NULL, ends BIGINT NOT NULL);
